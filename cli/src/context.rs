@@ -47,6 +47,11 @@ impl Context {
         Output::new(self.global.output.format())
     }
 
+    /// Whether the user has asked for all columns and rows.
+    pub(crate) fn is_wide(&self) -> bool {
+        self.global.output == OutputFlag::Wide
+    }
+
     /// The width to fit tables to. `None` for wide output or if stdout is not a terminal.
     pub(crate) fn width(&self) -> Option<usize> {
         let is_fitted = self.global.output == OutputFlag::Table && std::io::stdout().is_terminal();

@@ -4,12 +4,16 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde_json::{Value, json};
 use tonic::Status;
+use tonic_types::StatusExt as _;
 use trainyard_shared::names::NameError;
 use trainyard_shared::validate::FieldViolation;
 
 use crate::api::errors;
+use crate::output::json_line;
 use crate::output::text::terminal_safe;
 
 /// Exit status of a failure.
@@ -18,6 +22,10 @@ pub(crate) const FAILURE: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 /// Exit status after Ctrl-C, as shells have it (128 + SIGINT).
 pub(crate) const INTERRUPTED: u8 = 130;
+/// Exit status when a wait has timed out, as `timeout` has it.
+const TIMED_OUT: u8 = 124;
+/// Exit status after SIGTERM (128 + SIGTERM).
+const TERMINATED: u8 = 143;
 /// Exit status when the reader of stdout has gone (128 + SIGPIPE).
 const CLOSED_PIPE: u8 = 141;
 
@@ -42,6 +50,23 @@ pub(crate) enum Error {
     /// Ctrl-C. No further message is printed.
     #[error("interrupted")]
     Interrupted,
+    /// A search by name found no job.
+    #[error("{0}")]
+    NotFound(String),
+    /// SIGTERM. No further message is printed.
+    #[error("terminated")]
+    Terminated,
+    /// The time that the user gave for a wait is over.
+    #[error("{0}")]
+    TimedOut(String),
+}
+
+/// Whether errors are printed as JSON.
+static ARE_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Prints all further errors as JSON.
+pub(crate) fn use_json() {
+    ARE_JSON.store(true, Ordering::Relaxed);
 }
 
 impl Error {
@@ -60,11 +85,42 @@ impl Error {
 
     /// Prints the error to stderr, except after Ctrl-C or a closed pipe.
     pub(crate) fn print(&self) {
-        if self.is_closed_pipe() || matches!(self, Self::Interrupted) {
+        if self.is_closed_pipe() || matches!(self, Self::Interrupted | Self::Terminated) {
             return;
         }
+        let text = if ARE_JSON.load(Ordering::Relaxed) {
+            json_line(&json!({"error": self.to_json()}))
+        } else {
+            format!("{}\n", terminal_safe(&self.rendered()))
+        };
         // A failure of stderr cannot be reported.
-        let _ = writeln!(io::stderr().lock(), "{}", terminal_safe(&self.rendered()));
+        let _ = io::stderr().lock().write_all(text.as_bytes());
+    }
+
+    /// The codes and keys are documented, and must not change.
+    fn to_json(&self) -> Value {
+        let code = match self {
+            Self::Usage(_) => "USAGE",
+            Self::File(_) => "INVALID_FILE",
+            Self::NotFound(_) => "NOT_FOUND",
+            Self::TimedOut(_) => "DEADLINE_EXCEEDED",
+            Self::Remote(status) => errors::code_name(status.code()),
+            Self::Failure(_) | Self::Output(_) | Self::Interrupted | Self::Terminated => "FAILED",
+        };
+        let mut value = json!({"code": code, "message": self.to_string()});
+        if let Self::Remote(status) = self {
+            if let Some(info) = status.get_details_error_info() {
+                value["reason"] = info.reason.into();
+            }
+            let fields = errors::violations(status);
+            if !fields.is_empty() {
+                let fields = fields.into_iter();
+                value["fields"] = fields
+                    .map(|(field, message)| json!({"field": field, "message": message}))
+                    .collect();
+            }
+        }
+        value
     }
 
     /// Prefixes each line with `error: `, except for errors that start with a file position.
@@ -83,8 +139,14 @@ impl Error {
         match self {
             Self::Usage(_) => USAGE,
             Self::Interrupted => INTERRUPTED,
+            Self::Terminated => TERMINATED,
+            Self::TimedOut(_) => TIMED_OUT,
             Self::Output(_) if self.is_closed_pipe() => CLOSED_PIPE,
-            Self::Failure(_) | Self::File(_) | Self::Remote(_) | Self::Output(_) => FAILURE,
+            Self::Failure(_)
+            | Self::NotFound(_)
+            | Self::File(_)
+            | Self::Remote(_)
+            | Self::Output(_) => FAILURE,
         }
     }
 }

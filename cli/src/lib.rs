@@ -20,8 +20,9 @@
 //! | `error` | error messages and exit statuses |
 //! | `testing` | a fake scheduler for unit tests |
 //!
-//! Exit status: 0 success; 1 failure; 2 usage error; 130 interrupted by Ctrl-C; 141 the reader
-//! closed the output. `run`, `job wait` and `job create --follow` return the job's exit code (see
+//! Exit status: 0 success; 1 failure; 2 usage error; 124 a wait has timed out; 130 interrupted by
+//! Ctrl-C; 141 the reader closed the output; 143 SIGTERM.
+//! `run`, `job wait` and `job create --follow` return the job's exit code (see
 //! `commands::job::state`). `status` returns 3 or 4 if the site has problems (see
 //! `commands::status`).
 
@@ -48,8 +49,18 @@ use error::Error;
 /// Parses the arguments of the process, does what they say, and returns the exit status of the
 /// process. Errors are printed to stderr.
 pub fn main() -> ExitCode {
-    let arguments =
-        Arguments::from_words(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
+    let arguments = match Arguments::from_words(std::env::args_os().collect()) {
+        Ok(arguments) => arguments,
+        Err(refusal) if refusal.use_stderr() && args::asks_for_json(std::env::args_os()) => {
+            error::use_json();
+            let text = refusal.to_string();
+            return report(&Error::usage(text.trim_start_matches("error: ").trim_end()));
+        }
+        Err(refusal) => refusal.exit(),
+    };
+    if arguments.global.output == args::Format::Json {
+        error::use_json();
+    }
     // Two threads: one may be stuck in a write to a slow reader of stdout while the other keeps
     // connections alive.
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -65,11 +76,10 @@ pub fn main() -> ExitCode {
         }
         Err(error) => Err(Error::failure(format!("cannot start the runtime: {error}"))),
     };
-    match result {
-        Ok(status) => ExitCode::from(status),
-        Err(error) => {
-            error.print();
-            ExitCode::from(error.exit_status())
-        }
-    }
+    result.map_or_else(|error| report(&error), ExitCode::from)
+}
+
+fn report(error: &Error) -> ExitCode {
+    error.print();
+    ExitCode::from(error.exit_status())
 }

@@ -57,6 +57,7 @@ impl Layout {
             self.work_dir = absolute("workingDirectory", &spec.working_directory, &visible)?;
         }
         let mut found = vec![
+            ("TRAINYARD_LOG_DIR".to_owned(), seen_logs.clone()),
             ("AZ_BATCHAI_STDOUTERR_DIR".to_owned(), seen_logs),
             ("AZ_BATCHAI_JOB_WORK_DIR".to_owned(), self.work_dir.clone()),
         ];

@@ -148,8 +148,18 @@ impl Layout {
             ("TRAINYARD_ATTEMPT", assignment.attempt.to_string()),
             ("TRAINYARD_NODE", self.node.clone()),
             ("TRAINYARD_NODES", names.join(",")),
+            ("TRAINYARD_NODE_ADDRESS", address(self.node_index)),
+            ("TRAINYARD_NODE_INDEX", self.node_index.to_string()),
+            ("TRAINYARD_NODE_COUNT", assignment.nodes.len().to_string()),
+            ("TRAINYARD_ADDRESSES", addresses.join(",")),
+            ("TRAINYARD_HOST_FILE", text(&self.hostfile)),
+            ("TRAINYARD_GPU_COUNT", gpus.len().to_string()),
             (STEP_SOCKET_VARIABLE, text(&self.run_socket)),
         ];
+        if let Some(sweep) = assignment.array.as_ref().filter(|it| it.set.is_empty()) {
+            variables.push(("TRAINYARD_SWEEP_INDEX", sweep.index.to_string()));
+            variables.push(("TRAINYARD_SWEEP_COUNT", sweep.size.to_string()));
+        }
         let reachable = match self.run_program {
             Some(_) => addresses.as_slice(),
             None => &[],

@@ -124,6 +124,7 @@ impl Api {
         NodeServiceClient: list_nodes(ListNodesRequest) -> ListNodesResponse;
         NodeServiceClient: list_node_metrics(ListNodeMetricsRequest) -> ListNodeMetricsResponse;
         NodeServiceClient: reserve_node(ReserveNodeRequest) -> Node;
+        NodeServiceClient: preview_change(PreviewChangeRequest) -> ChangeImpact;
         NodeServiceClient: unreserve_node(UnreserveNodeRequest) -> Node;
         NodeServiceClient: change_node_hardware(ChangeNodeHardwareRequest) -> Node;
         NodeServiceClient: reboot_nodes(RebootNodesRequest) -> RebootNodesResponse;

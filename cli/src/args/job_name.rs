@@ -276,6 +276,7 @@ pub(crate) async fn all_to_change(
             Ok(job) if jobs.contains(&job) => {}
             Ok(job) => jobs.push(job),
             Err(Error::Failure(text)) => return Err(Error::Failure(explain(text))),
+            Err(Error::NotFound(text)) => return Err(Error::NotFound(explain(text))),
             Err(Error::Usage(text)) => return Err(Error::Usage(explain(text))),
             Err(error) => return Err(error),
         }
@@ -381,7 +382,7 @@ fn only(id: &str, found: &[String]) -> Result<JobName, Error> {
         [only] => only
             .parse()
             .map_err(|_| Error::failure(format!("{only} is not a valid job name"))),
-        [] => Err(Error::failure(format!(
+        [] => Err(Error::NotFound(format!(
             "there is no job {id}; run `trainyard job list` to see the existing jobs"
         ))),
         several => {

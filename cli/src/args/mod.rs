@@ -24,6 +24,7 @@ pub(crate) struct GlobalArgs {
         global = true,
         value_name = "FILE",
         env = "TRAINYARD_CONFIG",
+        hide_short_help = true,
         hide_env_values = true
     )]
     pub(crate) config: Option<PathBuf>,
@@ -33,6 +34,7 @@ pub(crate) struct GlobalArgs {
         global = true,
         value_name = "HOST:PORT",
         env = "TRAINYARD_SERVERS",
+        hide_short_help = true,
         hide_env_values = true,
         value_delimiter = ','
     )]
@@ -44,6 +46,7 @@ pub(crate) struct GlobalArgs {
         global = true,
         value_name = "DIR",
         env = "TRAINYARD_TLS_DIR",
+        hide_short_help = true,
         hide_env_values = true
     )]
     pub(crate) tls_dir: Option<PathBuf>,
@@ -59,6 +62,15 @@ pub(crate) struct GlobalArgs {
         value_name = "table|wide|json|yaml|name"
     )]
     pub(crate) output: OutputFlag,
+}
+
+/// Whether a command line that cannot be parsed has `-o json`.
+pub(crate) fn asks_for_json(words: impl Iterator<Item = std::ffi::OsString>) -> bool {
+    let words = Vec::from_iter(words.take_while(|word| word != "--"));
+    let is_one_of = |word, all: &[&str]| all.iter().any(|it| word == it);
+    (words.iter()).any(|word| is_one_of(word, &["-ojson", "-o=json", "--output=json"]))
+        || (words.array_windows())
+            .any(|[flag, value]| is_one_of(flag, &["-o", "--output"]) && value == "json")
 }
 
 /// What `-o` says.

@@ -159,7 +159,7 @@ fn filter_in_zone(mut rest: &str, zone: &TimeZone) -> Result<String, String> {
             return Err(format!("the filter has {found}"));
         }
         out.push_str(operator);
-        if previous == "creation_time" && !operator.trim().is_empty() {
+        if ["creation_time", "active_time"].contains(&previous) && !operator.trim().is_empty() {
             out.push_str(&format!(
                 "\"{}\"",
                 time::format(&in_zone(value, zone, EXPECTED)?)

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde_json::json;
 use serde_json::{Map, Value};
 use toml::Table as Toml;
 use trainyard_proto::v1::{ListExperimentsRequest, ListWorkspacesRequest};
@@ -64,15 +65,28 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
             table.insert(args.key.key.name().to_owned(), args.value.as_str().into());
             store(&table)?;
             warn(context, args.key.key, &args.value).await;
+            context
+                .output()
+                .only_value(&json!({args.key.key.name(): args.value}))?;
         }
         Command::Unset(args) => {
             let mut table = defaults::table()?;
             if table.remove(args.key.name()).is_some() {
                 store(&table)?;
             }
+            context
+                .output()
+                .only_value(&json!({args.key.name(): null}))?;
         }
         Command::Get(args) => match defaults::get(args.key)? {
-            Some(value) => write(&format!("{value}\n"))?,
+            Some(value) => context
+                .output()
+                .text_or_value(&format!("{value}\n"), &json!({args.key.name(): value}))?,
+            None if context.output().is_for_programs() => {
+                return Err(
+                    tonic::Status::not_found(format!("{} is not set", args.key.name())).into(),
+                );
+            }
             // Like `git config`, report a missing value only through the exit status.
             None => return Ok(FAILURE),
         },

@@ -230,8 +230,9 @@ async fn show_best(
     }
     warn(&goal.warnings(&best, total));
     let width = context.width().unwrap_or(usize::MAX);
+    let most = if context.is_wide() { usize::MAX } else { BEST };
     context.output().list(&best, |best| {
-        goal.table(&best[..best.len().min(BEST)], width)
+        goal.table(&best[..best.len().min(most)], width)
     })
 }
 

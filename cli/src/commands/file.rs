@@ -186,7 +186,11 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         }
         entries.add(file, &remote)?;
     }
-    upload::upload(&storage, &decode(&args.to.path), entries, args.ignore_times).await
+    let files =
+        upload::upload(&storage, &decode(&args.to.path), entries, args.ignore_times).await?;
+    context
+        .output()
+        .only_value(&serde_json::json!({"files": files}))
 }
 
 /// Refuses sources of which one would replace another.
@@ -281,7 +285,10 @@ async fn get_one(context: &Context, args: &GetArgs, file: &RemotePath) -> Result
     if !found {
         return Err(Error::failure(format!("{file}: no such file")));
     }
-    download(&storage, selection, to, args.ignore_times).await
+    let files = download(&storage, selection, to, args.ignore_times).await?;
+    context
+        .output()
+        .only_value(&serde_json::json!({"files": files}))
 }
 
 /// Refuses `file get SOURCE DESTINATION` before anything is downloaded: the destination would be
@@ -336,6 +343,7 @@ async fn rm(context: &Context, args: RmArgs) -> Result<(), Error> {
         let storage = args.place.storage(context, &file.storage).await?;
         let path = file.path.trim_end_matches('/');
         storage.delete(path, args.recursive).await?;
+        context.output().deleted(&file.to_string())?;
     }
     Ok(())
 }

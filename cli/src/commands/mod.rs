@@ -2,7 +2,7 @@
 //! noun's module defines its verbs and flags; flags that several nouns share are in
 //! [`crate::args`].
 //!
-//! Some modules are not nouns: `goodput`, `join_token` and `top` each serve two nouns,
+//! Some modules are not nouns: `goodput`, `impact`, `join_token` and `top` each serve two nouns,
 //! `quota` and `usage_history` have verbs of `usage`, and `scheduler_addresses` runs after every
 //! command.
 
@@ -20,6 +20,7 @@ mod file;
 mod file_server;
 mod goodput;
 mod group;
+mod impact;
 pub(crate) mod job;
 mod join_token;
 mod login;

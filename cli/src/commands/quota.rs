@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use prost_types::FieldMask;
 use trainyard_proto::v1::{
-    GpuModelLimits, Quota, SchedulingPriority, UpdateQuotaRequest, UserLimits,
+    GpuModelLimits, PreviewChangeRequest, Quota, SchedulingPriority, UpdateQuotaRequest, UserLimits,
 };
 use trainyard_shared::job::hardware::is_model;
 use trainyard_shared::names::QuotaName;
@@ -11,6 +11,7 @@ use trainyard_shared::text::duration;
 use trainyard_shared::validate;
 
 use super::goodput::number;
+use super::impact::{self, DryRunArg, Preview};
 use crate::api::Api;
 use crate::args::WorkspaceArg;
 use crate::args::limit::{Limit, limit};
@@ -73,6 +74,8 @@ pub(crate) struct SetArgs {
     /// Highest priority that users may request; operators are exempt [default: high]
     #[arg(long, value_enum, value_name = "PRIORITY")]
     max_priority: Option<MaxPriority>,
+    #[command(flatten)]
+    dry_run: DryRunArg,
 }
 
 /// Flags whose limits cannot be set for users.
@@ -112,7 +115,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<(), Error
         quota: Some(quota),
         update_mask: Some(FieldMask { paths }),
     };
+    let preview = PreviewChangeRequest {
+        update_quota: Some(request.clone()),
+        ..PreviewChangeRequest::default()
+    };
+    let Preview::Proceed(affected) = args.dry_run.preview(context, preview).await? else {
+        return Ok(());
+    };
     let updated = api.update_quota(request).await?;
+    impact::warn(&affected);
     let changes = changes::between(&before, &updated, |key| key != "etag");
     context.output().one(&updated, |quota| {
         format!(

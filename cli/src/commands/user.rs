@@ -229,6 +229,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                     id_list(&answer.administrators, ", ")
                 )
             });
+            let result =
+                serde_json::json!({"enforced": !args.off, "administrators": answer.administrators});
+            output.only_value(&result)?;
         }
         Command::Suspend(args) => {
             let name = args.name.name.to_string();

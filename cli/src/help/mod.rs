@@ -149,7 +149,7 @@ mod tests {
             "\n  run ",
             "\n  job ",
             "\n  file-server ",
-            "--config",
+            "--output",
         ];
         let job = [
             "Examples:",
@@ -181,10 +181,8 @@ mod tests {
                     "{text}"
                 );
             }
-            let whole = match path.as_str() {
-                "trainyard run" => help("trainyard run --help"),
-                _ => text.clone(),
-            };
+            let whole = help(&format!("{path} --help"));
+            assert!(!text.contains("--tls-dir"), "{text}");
             let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
             for long in shown.filter_map(clap::Arg::get_long) {
                 assert!(whole.contains(&format!("--{long}")), "{whole}");

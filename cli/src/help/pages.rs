@@ -177,9 +177,19 @@ pub(super) const PAGES: &[Page] = &[
     },
     Page {
         path: "trainyard job update",
-        examples: &["trainyard job update train --time 12h --priority high"],
+        examples: &[
+            "trainyard job update train --time 12h --priority high",
+            "trainyard job update sweep --max-running 4",
+        ],
         commands: &[],
-        options: &[],
+        options: &[
+            (
+                "Limits",
+                "time max-wall-clock-time max-retries stop-grace-time stall-timeout max-running",
+            ),
+            ("Queue", "priority cluster begin depends-on singleton"),
+            ("Nodes", "nodes memory exclude only-nodes"),
+        ],
     },
     Page {
         path: "trainyard node",
@@ -303,5 +313,4 @@ pub(super) const PAGES: &[Page] = &[
 ];
 
 /// The options that `trainyard run -h` shows.
-pub(super) const DAILY_OPTIONS: &str =
-    "name detach gpus nodes time here context image setup env torchrun param";
+pub(super) const DAILY_OPTIONS: &str = "name experiment detach continue new gpus nodes time here context image setup env torchrun param try depends-on";

@@ -84,6 +84,11 @@ impl Output {
         self.format
     }
 
+    /// Whether the format is JSON or YAML.
+    pub(crate) fn is_for_programs(self) -> bool {
+        matches!(self.format, Format::Json | Format::Yaml)
+    }
+
     /// Several resources; `table` renders them for people.
     pub(crate) fn list<R: Resource>(
         self,
@@ -123,13 +128,21 @@ impl Output {
         self.one(item, |item| format!("{what} {}\n", item.resource_name()))
     }
 
-    /// Reports a deletion. JSON and YAML print nothing.
+    /// Reports a deletion. A command may report several, so JSON has one line for each.
     pub(crate) fn deleted(self, name: &str) -> Result<(), Error> {
         match self.format {
             Format::Table => write(&format!("deleted {name}\n")),
             Format::Name => write(&format!("{name}\n")),
-            Format::Json | Format::Yaml => Ok(()),
+            Format::Json | Format::Yaml => write_exact(&stream_item(
+                self.format,
+                &serde_json::json!({"deleted": name}),
+            )),
         }
+    }
+
+    /// The result of a command that prints nothing for people.
+    pub(crate) fn only_value(self, value: &serde_json::Value) -> Result<(), Error> {
+        self.text_or_value("", value)
     }
 
     /// Prints `value` if JSON or YAML was requested, and otherwise `text`.

@@ -31,7 +31,7 @@ pub(crate) async fn download(
     mut selection: Selection,
     to: &Path,
     ignore_times: bool,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     selection.adapt_links(source).await?;
     let Selection {
         mut directories,

@@ -135,8 +135,9 @@ impl<T> Transfer<T> {
         }
     }
 
-    /// Prints the warnings, and the summary or what is missing.
-    pub(super) fn finish(&self) -> Result<(), Error> {
+    /// Prints the warnings, and the summary or what is missing. Returns the number of files and links
+    /// that the destination has now.
+    pub(super) fn finish(&self) -> Result<usize, Error> {
         self.progress.stop();
         let mut tally = std::mem::take(&mut self.lock().0);
         let count = self.count(&tally);
@@ -144,7 +145,7 @@ impl<T> Transfer<T> {
         let when = match (tally.failed.0.is_empty(), tally.flawed.0.is_empty()) {
             (true, true) => {
                 note(&(tally.label + &self.progress.summary(tally.copied)));
-                return Ok(());
+                return Ok(tally.copied);
             }
             (true, false) => "the writing has finished",
             (false, _) => "that is fixed",

@@ -128,7 +128,7 @@ pub(crate) async fn upload(
     top: &Path,
     mut entries: Entries,
     ignore_times: bool,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     let transfer = Transfer::begin("sent", &entries.files, entries.tally, Files::default());
     let upload = Upload {
         storage: storage.clone(),

@@ -4,6 +4,7 @@ pub(crate) mod deletion;
 
 use std::future::Future;
 
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::Code;
 use trainyard_proto::v1::{WatchEvent, WatchRequest};
 
@@ -58,5 +59,13 @@ pub(crate) async fn interruptible<T>(
     tokio::select! {
         end = work => end,
         _ = tokio::signal::ctrl_c() => Err(Error::Interrupted),
+    }
+}
+
+/// Completes at SIGTERM, which no longer ends the process once this has been polled.
+pub(crate) async fn terminated() {
+    match signal(SignalKind::terminate()) {
+        Ok(mut signals) => drop(signals.recv().await),
+        Err(_) => std::future::pending().await,
     }
 }

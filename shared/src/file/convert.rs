@@ -1,6 +1,7 @@
 //! Converts parsed values to a protocol message, using the message's descriptor.
 
 mod job_set;
+mod short_keys;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -10,6 +11,7 @@ use prost_reflect::{
 };
 use trainyard_proto::v1::{FileServer, Job, JobSpec, ManagedFileServer, ParameterSweep, SiteFile};
 
+use super::short_keys::KEYS as SHORT_KEYS;
 use super::tree::{Budget, Entry, Node, Position, Value};
 use super::values::{
     expected_list, expected_object, read_duration, read_enum, read_float, read_integer, read_time,
@@ -42,7 +44,7 @@ const REQUIRED: &[(&str, &str, &str)] = &[
     ),
 ];
 /// Defaults to 1 if a job file omits it.
-const NODE_COUNT: &str = "nodeCount";
+const NODE_COUNT: [&str; 3] = ["nodes", "nodeCount", "node_count"];
 
 const NO_OFFSET: &str =
     "read as UTC; add Z to confirm, or your offset, as in 2031-05-17T22:00:00+02:00";
@@ -71,6 +73,7 @@ where
         sweep: None,
         set: None,
         with_points: BTreeSet::new(),
+        short_names: BTreeMap::new(),
         errors: Vec::new(),
         warnings: Vec::new(),
         positions: BTreeMap::from([(String::new(), root.position)]),
@@ -83,6 +86,7 @@ where
         sweep,
         set,
         with_points,
+        short_names,
         errors,
         mut warnings,
         positions,
@@ -118,6 +122,7 @@ where
         warnings,
         file: name.to_owned(),
         lifted,
+        short_names,
         positions,
     };
     Ok((parsed, errors))
@@ -137,6 +142,8 @@ struct Reader<'a> {
     set: Option<Vec<DynamicMessage>>,
     /// Paths of the numbers that are written with a decimal point.
     with_points: BTreeSet<String>,
+    /// See [`Parsed::short_names`].
+    short_names: BTreeMap<String, String>,
     errors: Vec<Issue>,
     warnings: Vec<Issue>,
     positions: BTreeMap<String, Position>,
@@ -287,6 +294,7 @@ impl Reader<'_> {
         let mut first: BTreeMap<&str, Position> = BTreeMap::new();
         // By oneof: the key that was set.
         let mut chosen: BTreeMap<String, String> = BTreeMap::new();
+        let (is_job, mut short) = (descriptor.full_name() == JobSpec::full_name(), Vec::new());
         for entry in entries.iter().filter(|entry| !is_silent(&entry.key)) {
             let path = join(path, &entry.key);
             if let Some(earlier) = first.get(entry.key.as_str()) {
@@ -295,6 +303,10 @@ impl Reader<'_> {
                 continue;
             }
             first.insert(&entry.key, entry.key_position);
+            if is_job && SHORT_KEYS.contains(&entry.key.as_str()) {
+                short.push(*entry);
+                continue;
+            }
             // As in protobuf's JSON, a job may also have field names such as `node_count`.
             let by_name = || {
                 descriptor
@@ -338,8 +350,10 @@ impl Reader<'_> {
                 self.error(entry.node.position, &path, error.to_string());
             }
         }
-        let has_nodes = first.contains_key(NODE_COUNT) || first.contains_key("node_count");
-        if descriptor.full_name() == JobSpec::full_name() && !has_nodes {
+        if !short.is_empty() {
+            self.short_keys(&short, &mut message, path);
+        }
+        if is_job && !NODE_COUNT.iter().any(|key| first.contains_key(key)) {
             message.set_field_by_name("node_count", Field::U32(1));
         }
         for (_, key, what) in REQUIRED

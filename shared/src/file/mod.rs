@@ -1,5 +1,5 @@
-//! Reads JSON and YAML files that describe jobs, clusters and other resources, with the keys of
-//! Batch AI.
+//! Reads JSON and YAML files that describe jobs, clusters and other resources. A job has the keys
+//! of Batch AI, and short ones that are named after flags.
 //!
 //! A file is parsed into values that carry their positions. These are converted to a message using
 //! the protocol's descriptors, so a new protocol field can be used in files immediately. Every
@@ -11,6 +11,7 @@
 mod convert;
 mod json;
 mod notes;
+mod short_keys;
 mod shorthands;
 pub mod site;
 mod tree;
@@ -135,6 +136,8 @@ pub struct Parsed<M> {
     file: String,
     /// Whether the fields of a managed file server are at the root.
     lifted: bool,
+    /// The short key that was written for a field, by the field's path.
+    short_names: BTreeMap<String, String>,
     positions: BTreeMap<String, Position>,
 }
 
@@ -150,8 +153,11 @@ impl<M> Parsed<M> {
     /// The field's path as written in the file. In a Batch AI file, a file server's
     /// `managed.vmSize` is `vmSize`.
     #[must_use]
-    pub fn shown<'a>(&self, field: &'a str) -> &'a str {
-        shown(field, self.lifted)
+    pub fn shown<'a>(&'a self, field: &'a str) -> &'a str {
+        let ends = field.match_indices(['.', '[']).map(|(end, _)| end);
+        let mut paths = ends.chain([field.len()]).map(|end| &field[..end]);
+        let short = paths.find_map(|path| self.short_names.get(path));
+        short.map_or_else(|| shown(field, self.lifted), String::as_str)
     }
 
     fn place(&self, field: &str) -> Option<Position> {

@@ -217,7 +217,13 @@ pub(super) fn closest(key: &str, message: &MessageDescriptor) -> Option<String> 
             .collect()
     };
     let wanted = bare(key);
-    let names = || message.fields().map(|field| field.json_name().to_owned());
+    let short = super::short_keys::KEYS
+        .iter()
+        .filter(|_| message.name() == "JobSpec");
+    let names = || {
+        let long = message.fields().map(|field| field.json_name().to_owned());
+        long.chain(short.clone().map(|key| (*key).to_owned()))
+    };
     let near = names()
         .map(|name| (strsim::generic_levenshtein(&wanted, &bare(&name)), name))
         .filter(|(distance, name)| *distance * 4 <= name.len().min(8))

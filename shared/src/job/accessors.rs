@@ -243,6 +243,18 @@ pub fn applies_to(change: &JobChange, state: ExecutionState) -> bool {
     }
 }
 
+/// The detail of an error that holds the reason for a stop on request.
+pub const REASON: &str = "reason";
+
+/// The reason that was given when the job was cancelled.
+#[must_use]
+pub fn cancel_reason(job: &Job) -> Option<&str> {
+    let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    let cancelled = errors.find(|error| error.code == ErrorCode::JobTerminated)?;
+    let found = cancelled.details.iter().find(|pair| pair.name == REASON)?;
+    Some(&found.value)
+}
+
 fn suits_running_jobs(update: &JobChange) -> bool {
     update.stop_grace_time.is_none()
         && update.scheduling_priority == 0

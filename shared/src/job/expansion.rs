@@ -34,6 +34,20 @@ pub fn starts_with_variable(text: &str) -> bool {
     reference(text).is_some_and(|(name, _)| is_expanded(name)) || text.starts_with("${PARAM_")
 }
 
+/// The value of an entry of `environmentVariables` that agents expand to this text, except that it
+/// can refer to the same variables as an argument.
+#[must_use]
+pub fn with_references(value: &str) -> String {
+    let mut text = String::new();
+    for (at, character) in value.char_indices() {
+        if character == '$' && !starts_with_variable(&value[at..]) {
+            text.push('\\');
+        }
+        text.push(character);
+    }
+    text
+}
+
 /// The references in a word: start, name and end.
 fn references(word: &str) -> impl Iterator<Item = (usize, &str, usize)> {
     word.match_indices('$').filter_map(|(start, _)| {

@@ -37,6 +37,7 @@ pub mod oom_kills;
 pub mod programs;
 pub mod progress_signal;
 pub mod remote_storage;
+pub mod requests;
 pub mod samples;
 pub mod secret_values;
 pub mod set;

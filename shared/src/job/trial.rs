@@ -81,8 +81,14 @@ pub fn without_stopped(attempts: &[Attempt]) -> &[Attempt] {
 #[must_use]
 pub fn label(job: &Job) -> Option<&'static str> {
     let trial = job.attempts.last().filter(|last| is_trial(last))?;
-    let is_over = was_stopped(trial) || job.execution_state() == ExecutionState::Queued;
-    Some(if is_over { "tried" } else { "trial" })
+    let is_queued = job.execution_state() == ExecutionState::Queued;
+    Some(if is_queued && trial.outcome() == AttemptOutcome::Failed {
+        "trial-failed"
+    } else if is_queued || was_stopped(trial) {
+        "tried"
+    } else {
+        "trial"
+    })
 }
 
 /// How the job's trial stands or has ended, if it has had one.

@@ -13,14 +13,15 @@ use crate::violation::FieldViolation;
 
 /// Each job gets a copy, which does not count against the stored bytes of its user.
 const MAX_REQUEST_BYTES: usize = 4096;
+const MAX_REASON_BYTES: usize = 200;
 
 /// Returns all violations that do not depend on the affected jobs.
 #[must_use]
 pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
-    use JobAction::{Requeue, Retry, Signal, Unspecified, Update};
+    use JobAction::{Hold, Requeue, Retry, Signal, Terminate, Unspecified, Update};
     let mut c = Checker::new();
     let action = change.action();
-    let fields: [(&str, bool, &[JobAction]); 14] = [
+    let fields: [(&str, bool, &[JobAction]); 15] = [
         (
             "maxWallClockTime",
             change.max_wall_clock_time.is_some(),
@@ -47,6 +48,11 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         ),
         ("request", change.request.is_some(), &[Update]),
         ("hold", change.hold, &[Requeue, Retry]),
+        (
+            "reason",
+            !change.reason.is_empty(),
+            &[Hold, Requeue, Terminate],
+        ),
     ];
     for (field, is_set, actions) in fields {
         if is_set && !actions.contains(&action) {
@@ -54,6 +60,7 @@ pub fn job_change(change: &JobChange) -> Vec<FieldViolation> {
         }
     }
     c.plain("cluster", &change.cluster, MAX_PATH_BYTES);
+    c.plain("reason", &change.reason, MAX_REASON_BYTES);
     match action {
         Unspecified => c.wrong(
             "action",

@@ -190,6 +190,11 @@ impl Runner {
         };
         let sentences = quoted(output, has_ranks, problem.exit_code.unwrap_or_default());
         problem.error.message.push_str(&sentences);
+        let cause = exception::cause(output, has_ranks).map(|it| shorten::cut(it, EXCEPTION_MAX));
+        let cause = cause.map(|it| escape::line(&it).into_owned());
+        let cause = cause.filter(|it| sentences.contains(it));
+        (problem.error.details)
+            .extend(cause.map(|it| crate::observed::problem::detail("exception", it)));
     }
 
     /// Reports a GPU that failed here although another node reported its failure first, which may

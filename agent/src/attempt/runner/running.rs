@@ -138,6 +138,8 @@ impl Runner {
         let grace = spec.stop_grace_ms.div_ceil(1_000);
         spec.env
             .insert("TRAINYARD_STOP_GRACE_SECONDS".to_owned(), grace.to_string());
+        let deadline = self.start_and_deadline().map(|(_, end)| end.to_string());
+        (spec.env).extend(deadline.map(|end| ("TRAINYARD_DEADLINE".to_owned(), end)));
         if grace > 30 {
             let timeout = spec.env.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned());
             timeout.or_insert(grace.to_string());

@@ -12,7 +12,7 @@ use trainyard_shared::job::mask::Mask;
 use trainyard_shared::job::secret_values::in_environment;
 
 use super::Runner;
-use super::{signals, timing};
+use super::signals;
 use crate::attempt::interrupt::{Step, interruptible};
 use crate::attempt::problem::{Problem, node_name};
 use crate::attempt::steps::note_script;
@@ -66,12 +66,7 @@ impl Runner {
     }
 
     pub(super) fn slurm_job<'a>(&'a self, layout: &'a Layout) -> Job<'a> {
-        let times = self.limit_start_ns().map(|begun_ns| {
-            let age_ms = clock::boottime_ns().saturating_sub(begun_ns) / 1_000_000;
-            let start = clock::unix_ms().saturating_sub(age_ms) / 1_000;
-            let limit = timing::limit_of(&self.goal.borrow().assignment);
-            (start, start + u64::from(limit))
-        });
+        let times = self.start_and_deadline();
         let is_host_name = || hosts::short(&hostname()) == hosts::short(&layout.node);
         Job {
             assignment: &self.assignment,

@@ -36,6 +36,14 @@ impl Runner {
         self.progress.limit_start_ns.or(self.progress.begun_ns)
     }
 
+    /// That moment and the end of the present limit, in seconds since 1970.
+    pub(super) fn start_and_deadline(&self) -> Option<(u64, u64)> {
+        let age_ms = clock::boottime_ns().saturating_sub(self.limit_start_ns()?) / 1_000_000;
+        let start = clock::unix_ms().saturating_sub(age_ms) / 1_000;
+        let limit = limit_of(&self.goal.borrow().assignment);
+        Some((start, start + u64::from(limit)))
+    }
+
     /// Records how long this node took to prepare, unless an earlier agent has.
     pub(super) fn measure_preparation(&mut self) {
         let seconds = &mut self.progress.status.preparation_seconds;

@@ -103,6 +103,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
                 new.role(),
                 new.expires()
             ));
+            let (name, end) = (new.role().to_string(), new.expires().to_string());
+            let renewed = serde_json::json!({"name": name, "expireTime": end});
+            context.output().only_value(&renewed)?;
         }
     }
     Ok(0)

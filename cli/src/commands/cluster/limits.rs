@@ -28,7 +28,8 @@ pub(super) struct LimitArgs {
     #[arg(long, value_name = "GB|none", value_parser = size_limit)]
     memory_per_gpu: Option<Limit<u32>>,
     /// Stop attempts that make no progress for this long, such as 30m, unless the job sets its own
-    /// timeout. Also applies to running jobs [default: 10m, which needs more proof]
+    /// timeout. Also applies to running jobs [default: 10m, but only a warning while a rank waits
+    /// for something outside the job]
     #[arg(long, value_name = "DURATION|none", value_parser = time_limit)]
     stall_timeout: Option<Limit<Duration>>,
     /// Shortest time without progress after which a job is shown as stalled [default: 5m]

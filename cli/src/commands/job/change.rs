@@ -1,15 +1,12 @@
-//! `trainyard job update`, `hold`, `release`, `retry`, `requeue` and `signal`.
+//! `trainyard job hold`, `release`, `retry`, `requeue` and `signal`.
 
 use clap::{Args, ValueEnum};
 use prost_types::Duration;
-use trainyard_proto::v1::{
-    ChangeJobsRequest, JobAction, JobChange, SchedulingPriority, SignalAudience,
-};
-use trainyard_shared::text::short_names::{CLUSTER, spelled_out};
+use tonic::Code;
+use trainyard_proto::v1::{ChangeJobsRequest, JobAction, JobChange, SignalAudience};
 use trainyard_shared::text::{duration, signals};
 
 use super::bulk::{self, action};
-use super::create::Priority;
 use super::create::SecretArgs;
 use super::selection::{SelectionArgs, Target};
 use crate::args::ExperimentArg;
@@ -18,40 +15,43 @@ use crate::args::scope::{any_experiment, experiment_of_run, node_name};
 use crate::context::Context;
 use crate::error::Error;
 
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct ReasonArg {
+    /// Reason, which the job's user sees
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl ReasonArg {
+    /// The action, with this reason.
+    pub(super) fn of(&self, what: JobAction) -> JobChange {
+        JobChange {
+            reason: self.reason.clone().unwrap_or_default(),
+            ..action(what)
+        }
+    }
+}
+
 #[derive(Debug, Args)]
-pub(crate) struct UpdateArgs {
+pub(crate) struct HoldArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
     #[command(flatten)]
-    changes: ChangeArgs,
+    reason: ReasonArg,
+    /// For operators: let the job's user release it
+    #[arg(long)]
+    user_may_release: bool,
 }
 
-/// At least one of these.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
-pub(crate) struct ChangeArgs {
-    /// New priority in the cluster's queue
-    #[arg(long, value_enum)]
-    priority: Option<Priority>,
-    /// Move queued jobs to this cluster, or to several clusters (a,b)
-    #[arg(short, long, value_name = "CLUSTER")]
-    cluster: Option<String>,
-    /// New time limit (timeout) for each attempt, such as 1h30m; also applies to running jobs
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    max_wall_clock_time: Option<Duration>,
-    /// New time limit, such as 2h, 90m, 1-12:00:00 or unlimited. As in Slurm, a plain number means
-    /// minutes
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse_limit, conflicts_with = "max_wall_clock_time")]
-    time: Option<Duration>,
-    /// Maximum number of retries after a failure; also applies to running jobs
-    #[arg(long, value_name = "COUNT")]
-    max_retries: Option<u32>,
-    /// Grace period between the stop signal and killing the tasks, such as 2m
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    stop_grace_time: Option<Duration>,
-    /// Time without progress after which an attempt is stopped, such as 20m; also for running jobs
-    #[arg(long, value_name = "DURATION|none", value_parser = crate::args::limit::time_or_zero)]
-    stall_timeout: Option<Duration>,
+pub(crate) struct RequeueArgs {
+    #[command(flatten)]
+    jobs: SelectionArgs,
+    /// Pause: hold the jobs until `job release`, including those that are queued
+    #[arg(long)]
+    hold: bool,
+    #[command(flatten)]
+    reason: ReasonArg,
 }
 
 #[derive(Debug, Args)]
@@ -130,20 +130,51 @@ fn signal_name(text: &str) -> Result<String, String> {
     })
 }
 
-pub(super) async fn update(context: &Context, args: &UpdateArgs) -> Result<u8, Error> {
-    let target = args.jobs.target(context).await?;
-    bulk::run(context, &target, &args.changes.change(), "updated").await
+pub(super) async fn hold(context: &Context, args: &HoldArgs) -> Result<u8, Error> {
+    let change = JobChange {
+        user_hold: args.user_may_release,
+        ..args.reason.of(JobAction::Hold)
+    };
+    bulk::run(context, &args.jobs.target(context).await?, &change, "held").await
 }
 
-/// `job hold`, `job release` and `job requeue`. `verb` is what was done to the jobs.
-pub(super) async fn simple(
-    context: &Context,
-    jobs: &SelectionArgs,
-    what: JobAction,
-    verb: &str,
-) -> Result<u8, Error> {
+pub(super) async fn release(context: &Context, jobs: &SelectionArgs) -> Result<u8, Error> {
     let target = jobs.target(context).await?;
-    bulk::run(context, &target, &action(what), verb).await
+    bulk::run(context, &target, &action(JobAction::Release), "released").await
+}
+
+pub(super) async fn requeue(context: &Context, args: &RequeueArgs) -> Result<u8, Error> {
+    let target = args.jobs.target(context).await?;
+    let change = JobChange {
+        hold: args.hold,
+        ..args.reason.of(JobAction::Requeue)
+    };
+    if !args.hold {
+        return bulk::run(context, &target, &change, "requeued").await;
+    }
+    // The queued jobs first, which would take the place of the others.
+    let api = context.api()?;
+    let held = bulk::apply(&api, &target, &args.reason.of(JobAction::Hold)).await;
+    let held = match held {
+        Err(Error::Remote(status)) if status.code() == Code::FailedPrecondition => {
+            Default::default()
+        }
+        held => held?,
+    };
+    let mut result = match bulk::apply(&api, &target, &change).await {
+        Err(Error::Remote(status))
+            if held.changed > 0 && status.code() == Code::FailedPrecondition =>
+        {
+            Default::default()
+        }
+        requeued => requeued?,
+    };
+    // Each step has skipped the jobs of the other.
+    result.skipped.extend(held.skipped);
+    result.skipped.retain(|group| group.refused);
+    result.changed += held.changed;
+    result.jobs.extend(held.jobs);
+    bulk::report(context, &target, &result, "paused").await
 }
 
 pub(super) async fn signal(context: &Context, args: &SignalArgs) -> Result<u8, Error> {
@@ -188,57 +219,12 @@ pub(super) async fn retry(context: &Context, args: &RetryArgs) -> Result<u8, Err
     bulk::report(context, &target, &result, "queued again").await
 }
 
-impl ChangeArgs {
-    fn change(&self) -> JobChange {
-        let priority = self
-            .priority
-            .map_or(SchedulingPriority::Unspecified, Into::into);
-        JobChange {
-            scheduling_priority: priority.into(),
-            cluster: self
-                .cluster
-                .as_deref()
-                .map(|list| {
-                    list.split(',')
-                        .map(|it| spelled_out(it, CLUSTER))
-                        .collect::<Vec<_>>()
-                        .join(",")
-                })
-                .unwrap_or_default(),
-            max_wall_clock_time: self.time.or(self.max_wall_clock_time),
-            max_retry_count: self.max_retries,
-            stop_grace_time: self.stop_grace_time,
-            stall_timeout: self.stall_timeout,
-            ..action(JobAction::Update)
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::commands::{Arguments, Noun};
-
-    #[test]
-    fn a_change_names_what_it_changes_and_keeps_other_limits() {
-        let line =
-            "trainyard job update -n w/e/j --priority high -c w/other --max-wall-clock-time PT1H";
-        let parsed = Arguments::try_parse_from(line.split(' ')).unwrap().noun;
-        let Noun::Job(super::super::Command::Update(args)) = parsed else {
-            panic!();
-        };
-        let expected = JobChange {
-            scheduling_priority: SchedulingPriority::High.into(),
-            cluster: "workspaces/w/clusters/other".into(),
-            max_wall_clock_time: "3600s".parse().ok(),
-            ..action(JobAction::Update)
-        };
-        assert_eq!(args.changes.change(), expected);
-        let nothing = Arguments::try_parse_from(["trainyard", "job", "update", "-n", "w/e/j"]);
-        assert!(nothing.unwrap_err().to_string().contains("--priority"));
-    }
+    use crate::commands::Arguments;
 
     #[test]
     fn a_relative_time_limit_is_refused() {

@@ -90,6 +90,13 @@ async fn conclude(
         wait_for_ends(&context.api()?, &result.jobs, &mut Console::standard()).await?;
     }
     bulk::print_names(context, result, "deleted")?;
+    for name in result
+        .jobs
+        .iter()
+        .filter(|_| context.output().is_for_programs())
+    {
+        context.output().deleted(name)?;
+    }
     bulk::conclude(result, "deleted")
 }
 

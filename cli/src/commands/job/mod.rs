@@ -27,12 +27,12 @@ pub(crate) mod ssh;
 mod stacks;
 pub(crate) mod state;
 pub(crate) mod terminate;
+mod update;
 mod validate;
 pub(crate) mod wait;
 mod whole_nodes;
 
 use clap::Subcommand;
-use trainyard_proto::v1::JobAction;
 
 use crate::args::job_name::NameArg;
 use crate::commands::top::{self, JobTopArgs};
@@ -58,16 +58,16 @@ pub(crate) enum Command {
     Terminate(terminate::TerminateArgs),
     /// Retry failed jobs with the same settings and parameters
     Retry(change::RetryArgs),
-    /// Change the priority, limits or cluster of queued jobs, or the time limit (timeout) of
-    /// running jobs
-    Update(Box<change::UpdateArgs>),
+    /// Change what queued jobs ask for, the time limit (timeout) of running jobs, or the throttle of
+    /// a sweep
+    Update(Box<update::UpdateArgs>),
     /// Hold queued jobs so that they do not start
-    Hold(selection::SelectionArgs),
+    Hold(change::HoldArgs),
     /// Release held jobs so that they can start
     Release(selection::SelectionArgs),
     /// Stop running jobs, with their grace period, and queue them again; this does not count as a
-    /// retry
-    Requeue(selection::SelectionArgs),
+    /// retry. With --hold, pause them
+    Requeue(change::RequeueArgs),
     /// Send a signal to the tasks of running jobs, on all their nodes
     Signal(change::SignalArgs),
     /// Wait until jobs finish, and exit with the job's exit code
@@ -105,14 +105,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
         Command::Delete(args) => delete::run(context, &args).await,
         Command::Terminate(args) => terminate::run(context, &args).await,
         Command::Retry(args) => change::retry(context, &args).await,
-        Command::Update(args) => change::update(context, &args).await,
-        Command::Hold(args) => change::simple(context, &args, JobAction::Hold, "held").await,
-        Command::Release(args) => {
-            change::simple(context, &args, JobAction::Release, "released").await
-        }
-        Command::Requeue(args) => {
-            change::simple(context, &args, JobAction::Requeue, "requeued").await
-        }
+        Command::Update(args) => update::run(context, &args).await,
+        Command::Hold(args) => change::hold(context, &args).await,
+        Command::Release(args) => change::release(context, &args).await,
+        Command::Requeue(args) => change::requeue(context, &args).await,
         Command::Signal(args) => change::signal(context, &args).await,
         Command::Wait(args) => wait::run(context, &args).await,
         Command::Top(args) => top::jobs(context, &args).await.map(|()| 0),

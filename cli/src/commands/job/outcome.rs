@@ -4,7 +4,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{BatchAiError, ExecutionState, Job};
 use trainyard_shared::job::accessors::{
-    is_cancelled, is_late_replica, output_warnings, short_name,
+    cancel_reason, is_cancelled, is_late_replica, output_warnings, short_name,
 };
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::job::{log_metrics, oom_kills};
@@ -47,11 +47,13 @@ fn own_result(job: &Job) -> Vec<String> {
             "" => String::new(),
             user => format!(" by {user}"),
         };
+        let reason = cancel_reason(job).map(|it| format!(": {it}"));
+        let reason = reason.unwrap_or_default();
         let others = info
             .errors
             .iter()
             .filter(|it| it.code != ErrorCode::JobTerminated);
-        let mut lines = vec![format!("{name} was cancelled{by}{took}")];
+        let mut lines = vec![format!("{name} was cancelled{by}{took}{reason}")];
         lines.extend(others.map(|error| format!("  {}", error_text(error))));
         lines.extend(warnings(job));
         return lines;
@@ -109,6 +111,24 @@ pub(crate) fn error_text(error: &BatchAiError) -> String {
     // The job's user chooses parts of the message, which must not look like further lines of the
     // command.
     format!("{}: {}{details}", error.code, error.message).replace('\n', "\n    ")
+}
+
+/// In a few words, why the job has failed, or why it was cancelled or is held. Empty otherwise.
+pub(super) fn cause(job: &Job) -> &str {
+    if job.held && job.execution_state() == ExecutionState::Queued {
+        return &job.hold_reason;
+    }
+    let mut errors = job.execution_info.iter().flat_map(|info| &info.errors);
+    let first = errors
+        .next()
+        .filter(|_| job.execution_state() == ExecutionState::Failed);
+    match first {
+        None => "",
+        Some(error) if error.code == ErrorCode::JobTerminated => {
+            cancel_reason(job).unwrap_or_default()
+        }
+        Some(error) => detail(error, "exception").unwrap_or(&error.code),
+    }
 }
 
 /// The result of a finished job, followed by how to read the log of its first error.

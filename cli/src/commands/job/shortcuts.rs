@@ -19,7 +19,7 @@ pub(crate) const CANCEL_FILTER_HELP: &str = "Cancel your jobs that match, such a
 
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
-    /// Also list finished jobs; a filter by state implies this
+    /// Also list finished jobs; --since and a filter by state imply this
     #[arg(short, long)]
     all: bool,
     /// List the jobs of this user [default: you]
@@ -40,7 +40,7 @@ pub(crate) async fn ps(context: &Context, mut args: PsArgs) -> Result<u8, Error>
         None => Some(caller(&context.api()?).await?),
         user => user,
     };
-    let is_all = args.all || compares(&given, "state");
+    let is_all = args.all || args.list.since.is_some() || compares(&given, "state");
     let states = if is_all { "" } else { UNFINISHED };
     args.list.filter = joined([&given, states, &of_user(user)]);
     args.list.experiment = every_experiment(&args.list.experiment);
@@ -75,7 +75,7 @@ pub(crate) async fn cancel(context: &Context, args: terminate::TerminateArgs) ->
             Target::Named(all_to_change(context, within, &args.jobs.names, Lookup::Anywhere).await?)
         }
     };
-    terminate::terminate(context, &target, args.no_wait).await
+    terminate::terminate(context, &target, &args).await
 }
 
 /// The jobs that match a filter, newest first: the caller's, unless the filter compares the user.
@@ -112,7 +112,7 @@ fn of_user(user: Option<String>) -> String {
 }
 
 /// The user's filter must come first, so that errors give the right position in it.
-fn joined<const N: usize>(terms: [&str; N]) -> String {
+pub(super) fn joined<const N: usize>(terms: [&str; N]) -> String {
     let terms = terms.into_iter().filter(|term| !term.trim().is_empty());
     terms.collect::<Vec<_>>().join(" AND ")
 }

@@ -7,7 +7,8 @@ use clap::Args;
 use trainyard_proto::v1::{ChangeJobsResponse, Job, JobAction, SkippedJobs};
 use trainyard_shared::job::accessors::{has_ended, is_cancelled};
 
-use super::bulk::{self, action};
+use super::bulk;
+use super::change::ReasonArg;
 use super::selection::{SelectionArgs, Target};
 use super::state::state;
 use super::wait::many::{JobEnd, fetch, until_ended};
@@ -21,9 +22,11 @@ use crate::output::text::count;
 pub(crate) struct TerminateArgs {
     #[command(flatten)]
     pub(super) jobs: SelectionArgs,
+    #[command(flatten)]
+    reason: ReasonArg,
     /// Do not wait until the jobs have stopped
     #[arg(long)]
-    pub(super) no_wait: bool,
+    no_wait: bool,
     /// Accepted for compatibility; this command never asks for confirmation
     #[arg(short, long, hide = true)]
     yes: bool,
@@ -31,17 +34,17 @@ pub(crate) struct TerminateArgs {
 
 pub(super) async fn run(context: &Context, args: &TerminateArgs) -> Result<u8, Error> {
     let target = args.jobs.target(context).await?;
-    terminate(context, &target, args.no_wait).await
+    terminate(context, &target, args).await
 }
 
 /// Cancels the jobs and prints the result.
 pub(super) async fn terminate(
     context: &Context,
     target: &Target,
-    no_wait: bool,
+    args: &TerminateArgs,
 ) -> Result<u8, Error> {
-    let api = context.api()?;
-    let mut result = bulk::apply(&api, target, &action(JobAction::Terminate)).await?;
+    let (api, no_wait) = (context.api()?, args.no_wait);
+    let mut result = bulk::apply(&api, target, &args.reason.of(JobAction::Terminate)).await?;
     let jobs = if no_wait {
         fetch(&api, &result.jobs.iter().cloned().collect()).await?
     } else {
@@ -177,7 +180,7 @@ mod tests {
         scheduler.put("b", ExecutionState::Queued);
         scheduler.put("c", ExecutionState::Running);
         let running = Target::Matching(EXPERIMENT.to_owned(), "state = running".to_owned());
-        let asked = bulk::apply(&api, &running, &action(JobAction::Terminate))
+        let asked = bulk::apply(&api, &running, &bulk::action(JobAction::Terminate))
             .await
             .unwrap();
         assert_eq!(asked.jobs, [name_of("a"), name_of("c")]);
@@ -204,7 +207,7 @@ mod tests {
         let asked = bulk::apply(
             &api,
             &Target::Named(names.into()),
-            &action(JobAction::Terminate),
+            &bulk::action(JobAction::Terminate),
         )
         .await
         .unwrap();

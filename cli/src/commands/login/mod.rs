@@ -206,12 +206,16 @@ async fn renew(profile: &Profile) -> Result<Option<LoginResponse>, Error> {
 /// Runs `trainyard logout`. The profile is removed even if no scheduler responds.
 pub(super) async fn logout(context: &Context) -> Result<u8, Error> {
     let profile = Profile::of(context.global())?;
+    let done = |was_signed_in: bool| {
+        let result = serde_json::json!({"signedOut": was_signed_in});
+        context.output().only_value(&result).map(|()| 0)
+    };
     if !profile.is_from_login() {
         note(&format!(
             "not signed in: {} is not a profile of `trainyard login`",
             profile.path().display()
         ));
-        return Ok(0);
+        return done(false);
     }
     let opened = profile.open();
     profile.remove()?;
@@ -223,7 +227,7 @@ pub(super) async fn logout(context: &Context) -> Result<u8, Error> {
         })?;
     }
     note("signed out");
-    Ok(0)
+    done(true)
 }
 
 async fn revoke(api: &Api, id: &str) -> Result<(), Error> {

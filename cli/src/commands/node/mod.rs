@@ -430,7 +430,15 @@ fn details(node: &Node, now: &Timestamp) -> String {
                     format!(", {}", bytes(gpu.memory_bytes))
                 };
                 let links = gpu_kinds::card(gpu) + &links(gpu);
-                format!("{}: {}{memory}{links} ({})", gpu.index, gpu.model, gpu.uuid)
+                let job = node
+                    .gpu_jobs
+                    .get(&gpu.index)
+                    .map(|job| format!(", used by {}", ids(job)));
+                let job = job.unwrap_or_default();
+                format!(
+                    "{}: {}{memory}{links} ({}){job}",
+                    gpu.index, gpu.model, gpu.uuid
+                )
             }),
         )
         .add("GPU driver", &inventory.driver_version)

@@ -1,11 +1,13 @@
 //! `trainyard node lost` and `delete`, which ask once for all their nodes.
 
 use clap::Args;
+use trainyard_proto::v1::PreviewChangeRequest;
 
 use super::targets::{NodesArg, done};
 use crate::api::Api;
 use crate::args::scope::node_name;
 use crate::args::{WaitArg, YesArg};
+use crate::commands::impact::{self, DryRunArg, Preview};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{Console, confirm, confirm_delete};
@@ -25,6 +27,8 @@ pub(crate) struct DeleteArgs {
     sure: ConfirmedArgs,
     #[command(flatten)]
     wait: WaitArg,
+    #[command(flatten)]
+    dry_run: DryRunArg,
 }
 
 pub(super) async fn lost(context: &Context, args: &ConfirmedArgs) -> Result<u8, Error> {
@@ -52,6 +56,15 @@ pub(super) async fn lost(context: &Context, args: &ConfirmedArgs) -> Result<u8, 
 pub(super) async fn delete(context: &Context, args: &DeleteArgs) -> Result<u8, Error> {
     let targets = args.sure.nodes.targets(context).await?;
     let api = context.api()?;
+    let preview = PreviewChangeRequest {
+        nodes: targets.names.clone(),
+        delete: true,
+        ..PreviewChangeRequest::default()
+    };
+    let Preview::Proceed(affected) = args.dry_run.preview(context, preview).await? else {
+        return Ok(0);
+    };
+    impact::warn(&affected);
     confirm_delete(args.sure.yes.yes, &targets.describe())?;
     let (mut started, mut status) = (Vec::new(), 0);
     for name in &targets.names {

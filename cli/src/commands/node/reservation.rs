@@ -5,7 +5,8 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{
-    HardwareAction, Node, NodeReservation, ReserveNodeRequest, UnreserveNodeRequest,
+    HardwareAction, Node, NodeReservation, PreviewChangeRequest, ReserveNodeRequest,
+    UnreserveNodeRequest,
 };
 use trainyard_shared::health::effective_start;
 use trainyard_shared::text::duration;
@@ -15,6 +16,7 @@ use super::hardware::change_gpus;
 use super::targets::{NodesArg, done};
 use crate::api::Api;
 use crate::args::limit::{Limit, time_limit};
+use crate::commands::impact::{self, DryRunArg, Preview};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::changes;
@@ -43,7 +45,7 @@ pub(crate) struct DrainArgs {
         long,
         value_name = "GPU",
         value_delimiter = ',',
-        conflicts_with = "deadline"
+        conflicts_with_all = ["deadline", "dry_run"]
     )]
     gpu: Vec<String>,
     /// Wait until no job is running on the nodes
@@ -53,6 +55,8 @@ pub(crate) struct DrainArgs {
     /// limit]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
     timeout: Option<Duration>,
+    #[command(flatten)]
+    dry_run: DryRunArg,
 }
 
 #[derive(Debug, Args)]
@@ -86,6 +90,8 @@ pub(crate) struct ReserveArgs {
         hide_default_value = true
     )]
     reason: String,
+    #[command(flatten)]
+    dry_run: DryRunArg,
 }
 
 #[derive(Debug, Args)]
@@ -110,6 +116,14 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Err
         clear_deadline: args.deadline == Some(Limit(None)),
         ..ReserveNodeRequest::default()
     };
+    let preview = PreviewChangeRequest {
+        nodes: targets.names.clone(),
+        reserve: args.gpu.is_empty().then(|| request.clone()),
+        ..PreviewChangeRequest::default()
+    };
+    let Preview::Proceed(affected) = args.dry_run.preview(context, preview).await? else {
+        return Ok(0);
+    };
     let drain = async |api: &Api, name: String| {
         if args.gpu.is_empty() {
             drain_node(
@@ -132,6 +146,7 @@ pub(crate) async fn drain(context: &Context, args: &DrainArgs) -> Result<u8, Err
         }
     };
     let status = targets.each(context, drain).await?;
+    impact::warn(&affected);
     if args.wait && status == 0 {
         drain_wait::until_idle(&context.api()?, &targets.names, args.timeout).await?;
     }
@@ -191,11 +206,23 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
         reason: args.reason.clone(),
         ..NodeReservation::default()
     };
+    let targets = args.nodes.targets(context).await?;
+    let request = ReserveNodeRequest {
+        reservation: Some(reservation.clone()),
+        ..ReserveNodeRequest::default()
+    };
+    let preview = PreviewChangeRequest {
+        nodes: targets.names.clone(),
+        reserve: Some(request.clone()),
+        ..PreviewChangeRequest::default()
+    };
+    let Preview::Proceed(affected) = args.dry_run.preview(context, preview).await? else {
+        return Ok(0);
+    };
     let reserve = async |api: &Api, name: String| {
         let request = ReserveNodeRequest {
             name,
-            reservation: Some(reservation.clone()),
-            ..ReserveNodeRequest::default()
+            ..request.clone()
         };
         let (node, mut text) = done("reserved", api.reserve_node(request).await?);
         if reservation.ends_on_release && !node.reservations.iter().any(|it| it.ends_on_release) {
@@ -203,7 +230,9 @@ pub(crate) async fn reserve(context: &Context, args: &ReserveArgs) -> Result<u8,
         }
         Ok((node, text))
     };
-    args.nodes.each(context, reserve).await
+    let status = targets.each(context, reserve).await?;
+    impact::warn(&affected);
+    Ok(status)
 }
 
 /// Removes reservations. A drain has its own reason, so only `undrain` ends it.

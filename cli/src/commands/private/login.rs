@@ -14,7 +14,7 @@ use super::slurm::{self, JobState};
 use crate::commands::dev::link;
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::{self, console::note};
+use crate::output::console::note;
 
 /// Waiting looks at the directory each second, and asks Slurm after so many seconds.
 const SLURM_PAUSE_S: u32 = 30;
@@ -123,14 +123,19 @@ pub(super) async fn status(context: &Context, site: &SiteDir) -> Result<u8, Erro
     Ok(u8::from(report.phase != Phase::Running))
 }
 
-pub(super) async fn wait(site: &SiteDir) -> Result<u8, Error> {
+/// Prints a line for people, or an object with this key.
+fn say(context: &Context, key: &str, text: &str) -> Result<(), Error> {
+    (context.output()).text_or_value(&format!("{text}\n"), &serde_json::json!({key: text}))
+}
+
+pub(super) async fn wait(context: &Context, site: &SiteDir) -> Result<u8, Error> {
     let (first, mut has_told) = (look(site), false);
     loop {
         let before = look(site);
         let report = report(site).await?;
         if report.phase == Phase::Running {
             let config = site.client_config();
-            output::write_lines([&report.message])?;
+            say(context, "message", &report.message)?;
             if discovery::config_path().as_ref() != Some(&config) {
                 note(&format!(
                     "to send commands to it: export TRAINYARD_CONFIG={}",
@@ -153,13 +158,13 @@ pub(super) async fn wait(site: &SiteDir) -> Result<u8, Error> {
     }
 }
 
-pub(super) async fn stop(site: &SiteDir) -> Result<u8, Error> {
+pub(super) async fn stop(context: &Context, site: &SiteDir) -> Result<u8, Error> {
     let report = report(site).await?;
     let Some(claim) = report.claim else {
         return Err(Error::failure(report.message));
     };
     if report.phase == Phase::Stopped {
-        return output::write_lines([&report.message]).map(|()| 0);
+        return say(context, "message", &report.message).map(|()| 0);
     }
     claim.write(STOP, "")?;
     note("trainyard: stopping; running jobs get their warning time and their grace time");
@@ -172,13 +177,13 @@ pub(super) async fn stop(site: &SiteDir) -> Result<u8, Error> {
             let why = claim
                 .read(ENDING)
                 .unwrap_or_else(|| "it was killed".to_owned());
-            return output::write(&format!("the site has ended: {why}\n")).map(|()| 0);
+            return say(context, "message", &format!("the site has ended: {why}")).map(|()| 0);
         }
         pause(site, before).await;
     }
 }
 
-pub(super) async fn dashboard(site: &SiteDir) -> Result<u8, Error> {
+pub(super) async fn dashboard(context: &Context, site: &SiteDir) -> Result<u8, Error> {
     let report = report(site).await?;
     let address = report
         .claim
@@ -188,7 +193,7 @@ pub(super) async fn dashboard(site: &SiteDir) -> Result<u8, Error> {
     link::make_stdout_private()?;
     let api = connect(&site.client_config())?;
     let link = link::create(&api, &daemons::user(), &format!("https://{address}")).await?;
-    output::write(&format!("{link}\n"))?;
+    say(context, "link", &link)?;
     let login = nix::unistd::gethostname().unwrap_or_default();
     note(&format!(
         "The link is a password for eight hours. From your own computer, run `ssh -N -L 8443:{address} {}` and replace {address} in the link with \

@@ -70,10 +70,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8, Error
     let site = || SiteDir::find(command.data.as_deref(), context.global().config.as_deref());
     match &command.verb {
         Verb::Start(args) => start::run(&site()?, args).await,
-        Verb::Wait => login::wait(&site()?).await,
+        Verb::Wait => login::wait(context, &site()?).await,
         Verb::Status => login::status(context, &site()?).await,
-        Verb::Dashboard => login::dashboard(&site()?).await,
-        Verb::Stop => login::stop(&site()?).await,
+        Verb::Dashboard => login::dashboard(context, &site()?).await,
+        Verb::Stop => login::stop(context, &site()?).await,
         Verb::Node(args) => node::run(&site()?, args).await,
         Verb::Daemon { program, file } => Err(daemons::become_daemon(program, file)),
     }

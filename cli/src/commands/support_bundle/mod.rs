@@ -19,7 +19,6 @@ use crate::api::Api;
 use crate::context::Context;
 use crate::error::{Error, cannot};
 use crate::output::text::now;
-use crate::output::write;
 
 /// Settings of the daemons on a host that was installed by packages or by
 /// `docs/admin/manual-installation.md`.
@@ -99,10 +98,11 @@ pub(crate) async fn run(context: &Context, args: &SupportArgs) -> Result<u8, Err
         text += &section(&words.join(" "), &redact::log(&said(words).await));
     }
     replace(&file, text.as_bytes(), 0o600).map_err(cannot("write", &file))?;
-    write(&format!(
-        "wrote {}; review it before you send it\n",
-        file.display()
-    ))?;
+    let file = file.display().to_string();
+    let text = format!("wrote {file}; review it before you send it\n");
+    context
+        .output()
+        .text_or_value(&text, &serde_json::json!({"file": file}))?;
     Ok(0)
 }
 

@@ -47,6 +47,9 @@ def change_request(
     priority: str | None = None,
     cluster: str | None = None,
     stall_timeout: Duration | None = None,
+    max_running: int | None = None,
+    reason: str | None = None,
+    hold: bool = False,
     signal: str | Signals | None = None,
     keep_context: bool = False,
     files: bool = False,
@@ -61,6 +64,7 @@ def change_request(
     change = services_pb2.JobChange()
     keys = {"action": action, "maxWallClockTime": time_limit, "maxRetryCount": max_retries, "schedulingPriority": priority}
     fill(change, {**keys, "cluster": cluster, "stallTimeout": 0 if stall_timeout == "none" else stall_timeout})
+    fill(change, {"maxRunningJobs": max_running, "reason": reason, "hold": hold})
     if signal is not None:
         change.signal = signal.name if isinstance(signal, Signals) else "SIG" + signal.upper().removeprefix("SIG")
     filter = filter and filter_in_utc(filter)

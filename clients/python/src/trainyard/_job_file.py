@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Union
 
 from ._errors import invalid
-from ._messages import fill, is_list, is_silent, kind, warn
+from ._messages import fill, is_list, is_silent, kind, warn, word
 from ._parameters import keep_points
 from ._steps import Steps
 from ._text import read_text
@@ -26,19 +28,23 @@ TOOLKITS = {
     if it.name.endswith("_settings") and it.name != "container_settings"
     for key in (it.name, it.json_name)
 }
+SHORT_KEYS = {"command", "gpus", "nodes", "cpus", "memory", "time", "image", "env", "retries", "eachNode"}
 ACCOUNT_PLACEHOLDER, DEFAULT_ACCOUNT = "<AZURE_BATCHAI_STORAGE_ACCOUNT>", "storage"
 
 
 def read_job_file(source: Spec, workspace: str) -> Steps[services_pb2.JobFile]:
-    """Returns the job and its sweep, or the jobs of a set. The schedulers parse a file."""
+    """Returns the job and its sweep, or the jobs of a set. The schedulers parse a file, and a dictionary with short keys."""
     if isinstance(source, job_pb2.JobSpec):
         return services_pb2.JobFile(spec=source)
-    if isinstance(source, (str, os.PathLike)):
-        name, text = os.fsencode(source).decode(errors="replace"), read_text(Path(source), "spec")
+    if isinstance(source, (str, os.PathLike)) or has_short_keys(keys := keys_of(source)):
+        if isinstance(source, (str, os.PathLike)):
+            name, text = os.fsencode(source).decode(errors="replace"), read_text(Path(source), "spec")
+        else:
+            name, text = "spec", json.dumps(keys, indent=1, default=as_json)
         file: services_pb2.JobFile = yield services_pb2.ReadJobFileRequest(parent=workspace, file_name=name, text=text)
         for warning in file.warnings:
             warn(warning)
-    elif JOBS in (keys := keys_of(source)) and not TOOLKITS & keys.keys():
+    elif JOBS in keys and not TOOLKITS & keys.keys():
         file = services_pb2.JobFile(jobs=entries_of(keys))
     else:
         spec, sweep = job_of(source)
@@ -46,6 +52,21 @@ def read_job_file(source: Spec, workspace: str) -> Steps[services_pb2.JobFile]:
     for spec in [entry.spec for entry in file.jobs] or [file.spec]:
         fill_account(spec)
     return file
+
+
+def has_short_keys(keys: Mapping[str, Any]) -> bool:
+    """Returns whether the job, or an entry of its set, has a key that is named after a flag."""
+    jobs = [keys, *keys[JOBS]] if is_list(keys.get(JOBS)) else [keys]
+    return any(isinstance(job, Mapping) and SHORT_KEYS & job.keys() for job in jobs)
+
+
+def as_json(value: Any) -> Any:
+    """Converts a value that JSON lacks."""
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}s"
+    if isinstance(value, datetime):
+        return value.astimezone().isoformat()
+    return dict(value) if isinstance(value, Mapping) else list(value) if is_list(value) else word(value, "spec")
 
 
 def fill_account(spec: job_pb2.JobSpec) -> None:

@@ -73,7 +73,7 @@ def metrics_of(job: job_pb2.Job) -> dict[str, Metric]:
     """Combines the attempts of a job. Within an attempt, the first node that printed a metric counts, or on which a loss diverged."""
     series: dict[str, list[job_pb2.PrintedMetric]] = {}
     for attempt in job.attempts:
-        if len(job.attempts) > 1 and any(error.code == "TrialEnded" for error in attempt.errors):
+        if any(error.code == "TrialEnded" for error in attempt.errors):
             continue  # The files of a stopped trial are gone.
         printed = [it for node in reversed(attempt.nodes) for it in node.status.metrics]
         diverged = [it for it in printed if not math.isfinite(it.last) and it.lowest <= it.highest and is_loss(it.name)]

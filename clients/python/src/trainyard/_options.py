@@ -149,7 +149,7 @@ SWEEP_KEYS = {
     "seed": "seed",
 }
 USES_OTHER_NODES = re.compile(
-    "trainyard-run|mpirun|mpiexec|horovodrun|deepspeed|ssh |pdsh|TRAINYARD_NODES|_HOST_LIST|_NODE_LIST|_HOST_FILE"
+    "trainyard-run|mpirun|mpiexec|horovodrun|deepspeed|ssh |pdsh|TRAINYARD_NODES|TRAINYARD_ADDRESSES|_HOST_LIST|_NODE_LIST|_HOST_FILE"
 )
 
 

@@ -40,6 +40,21 @@ pub struct Census {
     pub workspaces: Vec<WorkspaceCensus>,
     /// All jobs that are kept, finished ones too.
     pub jobs: usize,
+    /// The GPUs that jobs hold.
+    pub held_gpus: Vec<HeldGpu>,
+}
+
+/// A GPU and its job.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HeldGpu {
+    /// Resource name of its node.
+    pub node: String,
+    /// Its index on the node.
+    pub index: u32,
+    /// Resource name of the job.
+    pub job: String,
+    /// The job's user.
+    pub user: String,
 }
 
 /// A cluster.
@@ -193,7 +208,24 @@ impl State {
             clusters,
             workspaces: self.count_workspaces(),
             jobs: self.jobs.len(),
+            held_gpus: self.held_gpus(),
         }
+    }
+
+    fn held_gpus(&self) -> Vec<HeldGpu> {
+        let mut gpus = Vec::new();
+        for (node, holdings) in &self.indexes.holdings {
+            for (job, holding) in holdings {
+                let user = self.jobs.model(job).map_or("", |job| &job.user);
+                gpus.extend(holding.gpus.iter().map(|index| HeldGpu {
+                    node: node.to_string(),
+                    index: *index,
+                    job: job.to_string(),
+                    user: user.to_owned(),
+                }));
+            }
+        }
+        gpus
     }
 
     fn count_queue(&self, cluster: &Cluster, admission: &Admission, row: &mut ClusterCensus) {

@@ -7,6 +7,7 @@
 pub mod census;
 mod growth;
 pub(crate) mod hardware;
+mod impact;
 mod impossible;
 mod limits;
 pub(crate) mod location;
@@ -197,6 +198,10 @@ impl State {
                 }
                 None => "run `trainyard job release` to let it start".to_owned(),
             };
+            let remedy = match job.hold_reason.as_str() {
+                "" => remedy,
+                reason => format!("the reason is \"{reason}\"; {remedy}"),
+            };
             return vec![blocker(Reason::Held(JobHeld {}), remedy)];
         }
         if let Some(time) = begin_time(job).filter(|_| job.awaits_begin_time) {
@@ -369,12 +374,14 @@ fn preemption(job: &Job) -> Option<BatchAiError> {
 fn expectation(estimate: &StartEstimate, now: &Timestamp) -> String {
     let at = estimate.time.unwrap_or_default().seconds;
     let left = at.saturating_sub(now.seconds).max(0);
-    let span = match left {
-        0..120 => format!("{left} s"),
-        120..7_200 => format!("{} min", left / 60),
-        7_200..172_800 => format!("{} h", left / 3_600),
-        _ => format!("{} days", left / 86_400),
+    let (seconds, unit) = match left {
+        0..120 => (1, "s"),
+        120..7_200 => (60, "min"),
+        7_200..172_800 => (3_600, "h"),
+        _ => (86_400, "days"),
     };
+    // Rounded up, so that "within" is true.
+    let span = format!("{} {unit}", left.unsigned_abs().div_ceil(seconds));
     match estimate.basis() {
         EstimateBasis::Limit => format!("; it starts within {span}"),
         EstimateBasis::Learned => {

@@ -4,7 +4,7 @@
 use trainyard_proto::v1::{
     Attempt, AttemptNodePhase, AttemptOutcome, AttemptPhase, BatchAiError, Job,
 };
-use trainyard_shared::job::accessors::{detail, has_run};
+use trainyard_shared::job::accessors::{REASON, detail, has_run};
 use trainyard_shared::job::error_code::ErrorCode;
 use trainyard_shared::text::duration;
 use trainyard_store::v1::{NodeRelease, Preemption, ReleaseCause, TerminateCause};
@@ -227,11 +227,24 @@ pub(crate) fn end_trial(attempt: &mut Attempt) {
 }
 
 /// Stops a running attempt at the request of `user`, so that its job is queued again.
-pub(crate) fn requeue(attempt: &mut Attempt, user: &str) {
+pub(crate) fn requeue(attempt: &mut Attempt, user: &str, reason: &str) {
     let message = "The attempt was stopped on request; the job is queued again.";
     let error =
         ErrorCode::JobRequeued.error(message, (!user.is_empty()).then(|| detail("user", user)));
-    interrupt(attempt, AttemptOutcome::Preempted, error);
+    interrupt(
+        attempt,
+        AttemptOutcome::Preempted,
+        with_reason(error, reason),
+    );
+}
+
+/// The error of a stop on request, with the reason that the user gave, if any.
+pub(crate) fn with_reason(mut error: BatchAiError, reason: &str) -> BatchAiError {
+    if !reason.is_empty() {
+        error.message += &format!(" Reason: {reason}");
+        error.details.push(detail(REASON, reason));
+    }
+    error
 }
 
 /// Stops an attempt for a reason other than the exit of a task.

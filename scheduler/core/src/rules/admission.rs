@@ -409,6 +409,15 @@ impl Admission {
         }
     }
 
+    /// The limits of a running job that the running jobs exceed together.
+    pub(crate) fn overdrawn(&self, state: &State, request: Request<'_>) -> Vec<OverQuota> {
+        let used = |limit: &Limit<'_>| self.counter(limit).map_or(0, |counter| counter.used);
+        let over = request
+            .limits(state)
+            .filter(|limit| used(limit) > limit.most.into());
+        over.map(|limit| limit.over(used(&limit))).collect()
+    }
+
     fn counter(&self, limit: &Limit<'_>) -> Option<&Counter> {
         let account = self.accounts.get(limit.account())?;
         let tally = match limit.user {
@@ -443,7 +452,7 @@ impl Admission {
         })
     }
 
-    fn within_hours(&self, state: &State, request: Request<'_>) -> Result<(), Reason> {
+    pub(crate) fn within_hours(&self, state: &State, request: Request<'_>) -> Result<(), Reason> {
         if self.hours.is_empty() || request.gpus == 0 {
             return Ok(());
         }

@@ -165,6 +165,10 @@ impl State {
             .flatten()
             .map(|(job, holding)| format!("{job}#{}", holding.attempt))
             .collect();
+        let holders = held.into_iter().flatten();
+        node.gpu_jobs = holders
+            .flat_map(|(job, holding)| holding.gpus.iter().map(move |gpu| (*gpu, job.to_string())))
+            .collect();
         let free = capacity::count(capacity::free(&node, held).gpus.len());
         if let Some((cluster, held)) = self.clusters.get(&node.cluster).zip(held) {
             node.blocked_gpus = job_limits::blocked_gpus(cluster, &node, held);

@@ -338,3 +338,57 @@ fn a_failure_passes_through_a_chain_of_large_arrays() {
     assert_eq!(skipped.unwrap(), [job("b-2")]);
     assert_eq!(w.job("b-3").waiting_for, [job("a-*")]);
 }
+
+#[test]
+fn the_reason_of_a_pause_lasts_until_the_release_and_that_of_a_cancellation_stays() {
+    let because = |what, reason: &str| JobChange {
+        reason: reason.to_owned(),
+        hold: what == JobAction::Requeue,
+        ..action(what)
+    };
+    let mut w = world(1);
+    w.submit("j", 1);
+    w.plan();
+    w.report("n1", "j", Running);
+    change(&mut w, &["j"], because(JobAction::Requeue, "a demo")).unwrap();
+    assert!(w.attempt("j").errors[0].message.ends_with("Reason: a demo"));
+    w.report("n1", "j", Cleaned);
+    w.plan();
+    assert_eq!(w.execution("j"), Queued);
+    assert!(w.explain("j").summary.contains("a demo"));
+    change(&mut w, &["j"], because(JobAction::Hold, "a deadline")).unwrap();
+    change(&mut w, &["j"], action(JobAction::Hold)).unwrap();
+    assert_eq!(w.job("j").hold_reason, "a deadline");
+    change(&mut w, &["j"], action(JobAction::Release)).unwrap();
+    assert_eq!(w.job("j").hold_reason, "");
+
+    change(&mut w, &["j"], because(JobAction::Terminate, "wrong data")).unwrap();
+    let job = w.job("j");
+    let reason = trainyard_shared::job::accessors::cancel_reason(&job);
+    assert_eq!(reason, Some("wrong data"));
+}
+
+#[test]
+fn a_pause_of_a_job_that_is_stopping_keeps_its_result_and_holds_its_retry() {
+    for (exit_code, state) in [(0, ExecutionState::Succeeded), (1, Queued)] {
+        let mut w = world(1);
+        w.submit("j", 1);
+        let retry = JobChange {
+            max_retry_count: Some(1),
+            ..action(JobAction::Update)
+        };
+        change(&mut w, &["j"], retry).unwrap();
+        w.plan();
+        w.report("n1", "j", Running);
+        w.exit("n1", "j", exit_code);
+        let pause = JobChange {
+            hold: true,
+            ..action(JobAction::Requeue)
+        };
+        change(&mut w, &["j"], pause).unwrap();
+        w.report("n1", "j", Cleaned);
+        w.now += 3_600;
+        w.plan();
+        assert_eq!((w.execution("j"), w.job("j").attempts.len()), (state, 1));
+    }
+}

@@ -35,6 +35,7 @@ mod health;
 mod histories;
 mod idle_gpus;
 mod images;
+mod impact;
 mod incremental;
 mod job_changes;
 mod job_summaries;

@@ -29,11 +29,13 @@ const GUARDED: &[(&str, Feature)] = &[
         Feature::SHORT_JOBS,
     ),
     (".trainyard.v1.Job.continued_by", Feature::SUCCESSORS),
+    (".trainyard.v1.Job.hold_reason", Feature::CHANGE_REASONS),
     (
         ".trainyard.v1.Cluster.watches_by_default",
         Feature::WATCHED_CLUSTERS,
     ),
     // Only in responses.
+    (".trainyard.v1.Node.gpu_jobs", Feature::CHANGE_REASONS),
     (".trainyard.v1.Job.retried_dependents", Feature::SUCCESSORS),
     (".trainyard.v1.Job.short_name", Feature::SUCCESSORS),
 ];

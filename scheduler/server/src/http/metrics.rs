@@ -232,6 +232,20 @@ fn site(page: &mut Page, context: &Context, leadership: &Leadership) {
     problems(page, &found);
     clusters(page, &census.clusters);
     workspaces(page, &census);
+    // Labels: `node`, `gpu`, `workspace`, `experiment`, `job_name`, `user`.
+    let mut held = page.gauge("trainyard_gpu_job", "The job that has a GPU; always 1.");
+    for gpu in &census.held_gpus {
+        let id = |place| gpu.job.split('/').nth(place).unwrap_or_default();
+        let labels = [
+            ("node", trainyard_shared::names::last_segment(&gpu.node)),
+            ("gpu", &gpu.index.to_string()),
+            ("workspace", id(1)),
+            ("experiment", id(3)),
+            ("job_name", id(5)),
+            ("user", &gpu.user),
+        ];
+        held.with(&labels, true);
+    }
     context.changes.attempts.write(page);
 }
 

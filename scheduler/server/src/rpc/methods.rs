@@ -303,6 +303,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("RetryNode", CHANGE.needs(OPERATOR, "")),
             ("TestNodes", TEST.needs(OPERATOR, "")),
             ("ReserveNode", CHANGE.needs(OPERATOR, "")),
+            ("PreviewChange", LIST.needs(OPERATOR, "")),
             ("UnreserveNode", CHANGE.needs(OPERATOR, "")),
             ("ChangeNodeHardware", CHANGE.needs(OPERATOR, "")),
             ("RebootNodes", CHANGE.needs(OPERATOR, "")),

@@ -30,6 +30,7 @@ mod node_metrics;
 mod node_tests;
 mod nodes;
 mod notifications;
+mod preview;
 mod reboots;
 mod reply;
 mod resource;

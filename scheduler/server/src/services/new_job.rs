@@ -84,8 +84,8 @@ pub(super) async fn prepare(
     let (continuation, more) =
         complete_job(context, target, &mut spec, (sweep.as_mut(), earlier)).await?;
     warnings.extend(more);
-    if !request.validate_only && parent.as_str() != request.parent {
-        create_experiment(context, &parent).await?;
+    if !request.validate_only {
+        create_default_experiment(context, &parent).await?;
     }
     let (secrets, warning) = job_secrets::seal(context, &mut spec)?;
     warnings.extend(warning);
@@ -268,11 +268,12 @@ pub(super) fn experiment(context: &Context, parent: &str) -> Result<ExperimentNa
     child("parent", ExperimentName::new(&workspace, EXPERIMENT))
 }
 
-pub(super) async fn create_experiment(
+pub(super) async fn create_default_experiment(
     context: &Context,
     name: &ExperimentName,
 ) -> Result<(), Status> {
-    if context.state().experiment(name.as_str()).is_none() {
+    // Other jobs must not wait for the state.
+    if name.id() == EXPERIMENT && context.state().experiment(name.as_str()).is_none() {
         let experiment = Experiment {
             name: name.to_string(),
             uid: new_uid(),

@@ -97,8 +97,8 @@ pub(super) async fn prepare(
     }
     let impossible = context.state().impossible_set(&members);
     check(&name, impossible.as_slice())?;
-    if !request.validate_only && parent.as_str() != request.parent {
-        new_job::create_experiment(context, &parent).await?;
+    if !request.validate_only {
+        new_job::create_default_experiment(context, &parent).await?;
     }
     let array = earlier.first().and_then(|job| job.array.as_ref());
     let continuation = array.map(|array| JobContinuation {

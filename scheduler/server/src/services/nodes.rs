@@ -8,13 +8,14 @@ use trainyard_core::filter::Kind as FilterKind;
 use trainyard_core::{NodesQuery, Refusal, State, remarks};
 use trainyard_grpc::node_service_server::NodeService;
 use trainyard_proto::v1::{
-    CancelRebootsRequest, CancelRebootsResponse, ChangeNodeHardwareRequest, CreateNodeClassRequest,
-    DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest, GetNodeRequest,
-    GetSitePauseRequest, GetSitePauseResponse, HardwareAction, ListNodeClassesRequest,
-    ListNodeClassesResponse, ListNodeMetricsRequest, ListNodeMetricsResponse, ListNodesRequest,
-    ListNodesResponse, MarkNodeLostRequest, Node, NodeClass, PauseSiteRequest, RebootNodesRequest,
-    RebootNodesResponse, ReserveNodeRequest, ResumeSiteRequest, ResumeSiteResponse,
-    RetryNodeRequest, SitePause, TestNodesRequest, UnreserveNodeRequest,
+    CancelRebootsRequest, CancelRebootsResponse, ChangeImpact, ChangeNodeHardwareRequest,
+    CreateNodeClassRequest, DeleteNodeClassRequest, DeleteNodeRequest, GetNodeClassRequest,
+    GetNodeRequest, GetSitePauseRequest, GetSitePauseResponse, HardwareAction,
+    ListNodeClassesRequest, ListNodeClassesResponse, ListNodeMetricsRequest,
+    ListNodeMetricsResponse, ListNodesRequest, ListNodesResponse, MarkNodeLostRequest, Node,
+    NodeClass, PauseSiteRequest, PreviewChangeRequest, RebootNodesRequest, RebootNodesResponse,
+    ReserveNodeRequest, ResumeSiteRequest, ResumeSiteResponse, RetryNodeRequest, SitePause,
+    TestNodesRequest, UnreserveNodeRequest,
 };
 use trainyard_shared::names::{NodeClassName, NodeName, WorkspaceName};
 use trainyard_shared::validate;
@@ -22,7 +23,7 @@ use trainyard_store::v1::{self as store, command::Kind};
 
 use super::fields::{check, check_request_id, child, name, required};
 use super::reply::respond;
-use super::{node_metrics, node_tests, reboots, resource};
+use super::{node_metrics, node_tests, preview, reboots, resource};
 use crate::auth;
 use crate::context::Context;
 use crate::peers;
@@ -40,6 +41,37 @@ const MAX_DEADLINE_S: i64 = 3_653 * 86_400;
 /// Implements `NodeService`.
 #[derive(Debug, Clone)]
 pub struct Nodes(pub Arc<Context>);
+
+/// The command for a reservation that the user `by` asks for.
+pub(super) async fn reservation(
+    context: &Arc<Context>,
+    by: String,
+    request: ReserveNodeRequest,
+) -> Result<store::ReserveNode, Status> {
+    let mut reservation = required("reservation", request.reservation)?;
+    if !reservation.workspace.is_empty() {
+        let _: WorkspaceName = name("reservation.workspace", &reservation.workspace)?;
+    }
+    if reservation.reason.len() > MAX_REASON_BYTES {
+        let text = format!("must be at most {MAX_REASON_BYTES} bytes; use one sentence");
+        return Err(status::invalid_field("reservation.reason", text));
+    }
+    if let Some(after) = request.deadline_after {
+        if !(0..=MAX_DEADLINE_S).contains(&after.seconds) {
+            let text = "must be between zero and ten years";
+            return Err(status::invalid_field("deadline_after", text));
+        }
+        let mut deadline = peers::majority_time(context).await;
+        deadline.seconds = deadline.seconds.saturating_add(after.seconds);
+        reservation.deadline = Some(deadline);
+    }
+    reservation.user = by;
+    Ok(store::ReserveNode {
+        node: request.name,
+        reservation: Some(reservation),
+        clear_deadline: request.clear_deadline,
+    })
+}
 
 impl Nodes {
     /// Adds what only the leader knows, which a stale answer of another member lacks, and removes
@@ -213,30 +245,15 @@ impl NodeService for Nodes {
         let by = client_name(&request);
         let request = request.into_inner();
         let _: NodeName = name("name", &request.name)?;
-        let mut reservation = required("reservation", request.reservation)?;
-        if !reservation.workspace.is_empty() {
-            let _: WorkspaceName = name("reservation.workspace", &reservation.workspace)?;
-        }
-        if reservation.reason.len() > MAX_REASON_BYTES {
-            let text = format!("must be at most {MAX_REASON_BYTES} bytes; use one sentence");
-            return Err(status::invalid_field("reservation.reason", text));
-        }
-        if let Some(after) = request.deadline_after {
-            if !(0..=MAX_DEADLINE_S).contains(&after.seconds) {
-                let text = "must be between zero and ten years";
-                return Err(status::invalid_field("deadline_after", text));
-            }
-            let mut deadline = peers::majority_time(&self.0).await;
-            deadline.seconds = deadline.seconds.saturating_add(after.seconds);
-            reservation.deadline = Some(deadline);
-        }
-        reservation.user = by;
-        let command = store::ReserveNode {
-            node: request.name,
-            reservation: Some(reservation),
-            clear_deadline: request.clear_deadline,
-        };
+        let command = reservation(&self.0, by, request).await?;
         respond(self.0.propose(Kind::ReserveNode(command)).await?)
+    }
+
+    async fn preview_change(
+        &self,
+        request: Request<PreviewChangeRequest>,
+    ) -> Result<Response<ChangeImpact>, Status> {
+        preview::run(&self.0, request).await.map(Response::new)
     }
 
     async fn unreserve_node(

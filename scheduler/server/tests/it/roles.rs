@@ -123,6 +123,7 @@ NodeService/ListNodeMetrics rcoROA
 NodeService/ListNodes rcoROA
 NodeService/MarkNodeLost OA
 NodeService/PauseSite OA
+NodeService/PreviewChange OA
 NodeService/RebootNodes OA
 NodeService/ReserveNode OA
 NodeService/ResumeSite OA

@@ -7,7 +7,7 @@ use super::{Reader, SPEC, is_silent, place, twice};
 use crate::file::notes::closest;
 use crate::file::tree::{Entry, Value};
 use crate::file::values::expected_object;
-use crate::file::{JOBS, SWEEP};
+use crate::file::{JOBS, SWEEP, short_keys};
 use crate::job::set::MAX_JOBS;
 use crate::text::reflect;
 
@@ -74,6 +74,7 @@ impl Reader<'_> {
             match entry.key.as_str() {
                 SWEEP => self.error(entry.key_position, &format!("{path}.{SWEEP}"), NO_SWEEP),
                 key if field.is_some() && key != SPEC => own.push(entry),
+                key if short_keys::KEYS.contains(&key) => of_job.push(entry),
                 key => match closest(key, &descriptor).filter(|_| closest(key, spec).is_none()) {
                     // Without `service` or `replicas`, the set would run, but wrongly.
                     Some(meant) if key != SPEC => {

@@ -7,16 +7,11 @@ use crate::job::trial;
 
 /// The metrics of a job: the extremes over all attempts, and the last value from the latest attempt
 /// that printed the metric. Within an attempt, the first node that printed a metric counts, unless
-/// a loss has turned from finite to NaN or infinity on another. A stopped trial counts only until
-/// the job runs again.
+/// a loss has turned from finite to NaN or infinity on another. A stopped trial does not count.
 #[must_use]
 pub fn metrics(job: &Job) -> Vec<PrintedMetric> {
     let mut found: Vec<PrintedMetric> = Vec::new();
-    let attempts = match trial::without_stopped(&job.attempts) {
-        [] => &job.attempts,
-        later => later,
-    };
-    for attempt in attempts.iter().rev() {
+    for attempt in trial::without_stopped(&job.attempts).iter().rev() {
         let statuses = attempt.nodes.iter().filter_map(|node| node.status.as_ref());
         let mut seen: Vec<&str> = Vec::new();
         let printed = statuses.flat_map(|status| &status.metrics);

@@ -4,22 +4,8 @@ use std::io::Read;
 use std::path::Path;
 
 use trainyard_proto::v1::JobSpec;
-use trainyard_shared::job::expansion;
+use trainyard_shared::job::{expansion, requests};
 
-/// Text by which a command shows that it uses the job's other nodes itself.
-const USES_OTHER_NODES: [&str; 11] = [
-    "trainyard-run",
-    "mpirun",
-    "mpiexec",
-    "horovodrun",
-    "deepspeed",
-    "ssh ",
-    "pdsh",
-    "TRAINYARD_NODES",
-    "_HOST_LIST",
-    "_NODE_LIST",
-    "_HOST_FILE",
-];
 /// How much of a script is searched for directives.
 const SCRIPT_HEAD_BYTES: u64 = 16 << 10;
 /// Most words of a command that are tried as scripts.
@@ -27,11 +13,7 @@ const MAX_WORDS: usize = 16;
 
 /// Warns if the job holds several nodes, but its command starts on only one.
 pub(super) fn first_node_only(spec: &JobSpec) -> Option<String> {
-    let settings = spec.custom_toolkit_settings.as_ref()?;
-    let mut signs = USES_OTHER_NODES.iter();
-    let line = format!("{} {}", settings.command_line, spec.arguments.join(" "));
-    let uses_others = signs.any(|sign| line.contains(sign));
-    (spec.node_count > 1 && !settings.each_node && !uses_others).then(|| {
+    requests::uses_first_node_only(spec).then(|| {
         format!(
             "the job holds {} nodes, but its command starts on the first node only; to start it on all of them, use --each-node, \
              --torchrun or --mpi",

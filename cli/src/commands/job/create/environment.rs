@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use nix::sys::stat::{Mode, umask};
 use trainyard_proto::v1::{EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec};
-use trainyard_shared::job::expansion;
+use trainyard_shared::job::expansion::with_references;
 use trainyard_shared::job::inherited::is_inherited;
 use trainyard_shared::job::launcher;
 use trainyard_shared::job::secret_values::{is_secret, looks_secret};
@@ -203,18 +203,6 @@ fn add_file(
 /// The text of a job file that agents expand to exactly this value.
 pub(crate) fn literal(value: &str) -> String {
     value.replace('$', "\\$")
-}
-
-/// As [`literal`], except that the value can refer to the same variables as an argument.
-fn with_references(value: &str) -> String {
-    let mut text = String::new();
-    for (at, character) in value.char_indices() {
-        if character == '$' && !expansion::starts_with_variable(&value[at..]) {
-            text.push('\\');
-        }
-        text.push(character);
-    }
-    text
 }
 
 /// Sets or replaces an environment variable, and returns its field.

@@ -48,6 +48,7 @@ pub(crate) use applied::{Applied, FieldFlags};
 pub(crate) use command_checks::slurm_directives;
 pub(crate) use environment::literal;
 pub(crate) use job_args::JobArgs;
+pub(super) use options::dependency;
 pub(crate) use parameters::SweepArgs;
 use report::say_retried;
 pub(crate) use report::{Then, announce, report_array};

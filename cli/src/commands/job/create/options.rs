@@ -64,7 +64,7 @@ pub(crate) struct OptionArgs {
     #[arg(long, value_name = "SIGNAL", requires = "warning_time")]
     warning_signal: Option<String>,
     /// Stop an attempt whose ranks have all stood still for this long, such as 5m. With
-    /// --max-retries the job then runs again [default: the cluster's setting, or none]
+    /// --max-retries the job then runs again [default: the cluster's setting]
     #[arg(long, value_name = "DURATION|none", value_parser = time_or_zero)]
     stall_timeout: Option<Duration>,
     /// File that the job touches whenever it makes progress. From then on, nothing else counts for
@@ -149,7 +149,7 @@ impl Cause {
 }
 
 /// Parses `JOB`, `JOB:success`, `JOB:failure`, `JOB:start` or `JOB:end`.
-fn dependency(text: &str) -> Result<JobDependency, String> {
+pub(crate) fn dependency(text: &str) -> Result<JobDependency, String> {
     let (job, condition) = match text.split_once(':') {
         None => (text, DependencyCondition::Success),
         Some((job, "success")) => (job, DependencyCondition::Success),

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::output::console::{Console, note};
 use crate::output::text::{count, ids, last_segment};
 use crate::output::{write, write_lines};
-use crate::wait::interruptible;
+use crate::wait::{interruptible, terminated};
 
 /// Jobs of a new set that are named.
 const SHOWN_JOBS: usize = 8;
@@ -77,9 +77,22 @@ pub(crate) async fn report_array(
                 let options = Options::whole_job().quiet().without_result();
                 follow::group::run(api, &array.jobs, options, None).await?;
             }
-            wait_for(api, &array.jobs, true, &mut Console::standard()).await
+            wait_for(api, &mut array.jobs.clone(), true, &mut Console::standard()).await
         };
-        return interruptible(wait).await;
+        let result = tokio::select! {
+            result = interruptible(wait) => result,
+            () = terminated() => Err(Error::Terminated),
+        };
+        if matches!(result, Err(Error::Interrupted | Error::Terminated)) {
+            note("trainyard: detached; the jobs continue");
+            note(&format!(
+                "trainyard: cancel them: trainyard job cancel -w {} -e {} --filter 'array = \"{}\"'",
+                name.workspace().id(),
+                name.experiment().id(),
+                array.uid
+            ));
+        }
+        return result;
     }
     if context.output().format() == Format::Table {
         let experiment = name.experiment();

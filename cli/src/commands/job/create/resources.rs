@@ -4,7 +4,8 @@ use clap::{Args, ValueEnum};
 use prost_types::{Duration, Timestamp};
 use trainyard_proto::v1::{JobSpec, SchedulingPriority};
 use trainyard_shared::job::memory::set_mib;
-use trainyard_shared::text::{duration, size};
+use trainyard_shared::job::requests::{Gpus, Memory, gpus, memory, share_nodes};
+use trainyard_shared::text::duration;
 
 use super::applied::Applied;
 use crate::error::Error;
@@ -59,76 +60,6 @@ impl From<Priority> for SchedulingPriority {
     }
 }
 
-/// The value of `--gpus`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Gpus {
-    model: Option<String>,
-    /// `None`: whole nodes.
-    count: Option<u32>,
-}
-
-/// Parses `2`, `H100:2`, SkyPilot's `H100` for one GPU, Slurm's `gpu:2` and `gpu:h100:2`, and
-/// Docker's `all`.
-fn gpus(text: &str) -> Result<Gpus, String> {
-    const FORM: &str = "expected a number of GPUs, or MODEL:COUNT such as H100:2";
-    let text = text.strip_prefix("gpu:").unwrap_or(text);
-    let is_number = |text: &str| !text.contains(|c: char| c.is_ascii_alphabetic());
-    let (model, count) = match text.split_once(':') {
-        Some((model, _)) if is_number(model) => return Err(FORM.to_owned()),
-        Some((model, count)) => (Some(model), count),
-        None if text.starts_with(char::is_alphabetic) && text.contains(char::is_numeric) => {
-            (Some(text), "1")
-        }
-        None => (None, text),
-    };
-    let count = match count {
-        "all" => None,
-        count => Some(count.parse().map_err(|_| FORM)?),
-    };
-    let model = model.map(str::to_owned);
-    Ok(Gpus { model, count })
-}
-
-/// The value of `--memory`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Memory {
-    Gigabytes(u32),
-    /// 0 means all.
-    Mib(u32),
-}
-
-/// Parses a size with a unit. A plain number is refused, because it means megabytes in Slurm, bytes
-/// in Docker and gigabytes in job files.
-fn memory(text: &str) -> Result<Memory, String> {
-    let lower = text.trim().to_ascii_lowercase();
-    if lower == "all" {
-        return Ok(Memory::Mib(0));
-    }
-    if let Some(Ok(mib @ 1..)) = lower
-        .strip_suffix("mib")
-        .map(|number| number.trim().parse::<u32>())
-    {
-        return Ok(Memory::Mib(mib));
-    }
-    // A GiB is more than a gigabyte, so it is requested exactly.
-    if ["gi", "gib", "ti", "tib"]
-        .iter()
-        .any(|unit| lower.ends_with(unit))
-        && let Ok(Ok(mib @ 1..)) =
-            size::parse(text).map(|bytes| u32::try_from(bytes.div_ceil(1 << 20)))
-    {
-        return Ok(Memory::Mib(mib));
-    }
-    match text.trim().parse::<f64>() {
-        Ok(number) if number > 0.0 => {
-            Err(format!("the size needs a unit; write {text}M or {text}G"))
-        }
-        _ => size::parse_gigabytes(text)
-            .map(Memory::Gigabytes)
-            .map_err(|error| error.to_string()),
-    }
-}
-
 impl ResourceArgs {
     /// Applies the flags. Call it after `--gpu-model` has been applied.
     pub(super) fn add_to(&self, spec: &mut JobSpec, applied: &mut Applied) -> Result<(), Error> {
@@ -179,7 +110,12 @@ impl ResourceArgs {
                 .memory
                 .is_some_and(|memory| memory != Memory::Gigabytes(0))
         {
-            self.share_nodes(spec, applied)?;
+            let has_none = share_nodes(spec, self.gpus.is_some()).ok_or_else(|| Error::usage(
+                "--cpus and --memory reserve part of a node, so the job needs a number of GPUs; pass --gpus COUNT",
+            ))?;
+            applied.warnings.extend(has_none.then(|| {
+                "the job gets no GPU, because it has --cpus or --memory without --gpus; pass --gpus COUNT, or --gpus 0 to confirm".to_owned()
+            }));
         }
         if let Some(time) = self.time {
             spec.constraints.get_or_insert_default().max_wall_clock_time = Some(time);
@@ -191,60 +127,5 @@ impl ResourceArgs {
             applied.flag("schedulingPriority", "--priority");
         }
         Ok(())
-    }
-
-    /// A job that reserves CPUs or memory shares its nodes, so it needs a number of GPUs. As in
-    /// Slurm, the default is none.
-    fn share_nodes(&self, spec: &mut JobSpec, applied: &mut Applied) -> Result<(), Error> {
-        let selector = spec.node_selector.as_ref();
-        let names_model = selector.is_some_and(|it| !it.gpu_models.is_empty());
-        let part = spec.resources_per_node.get_or_insert_default();
-        if part.gpus.is_some() {
-            return Ok(());
-        }
-        if self.gpus.is_some() || names_model || part.gpu_memory_gb > 0 {
-            return Err(Error::usage(
-                "--cpus and --memory reserve part of a node, so the job needs a number of GPUs; pass --gpus COUNT",
-            ));
-        }
-        part.gpus = Some(0);
-        applied.warnings.push(
-            "the job gets no GPU, because it has --cpus or --memory without --gpus; pass --gpus COUNT, or --gpus 0 to confirm"
-                .to_owned(),
-        );
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_needs_a_unit() {
-        assert_eq!(memory("16000M"), Ok(Memory::Gigabytes(16)));
-        assert_eq!(memory("16000MiB"), Ok(Memory::Mib(16_000)));
-        assert_eq!(memory("1.5GiB"), Ok(Memory::Mib(1536)));
-        assert_eq!(memory("0MiB"), Ok(Memory::Gigabytes(0)));
-        assert!(memory("16000").unwrap_err().contains("16000M or 16000G"));
-    }
-
-    #[test]
-    fn gpus_are_read_as_other_schedulers_write_them() {
-        for (text, model, count) in [
-            ("2", None, Some(2)),
-            ("0", None, Some(0)),
-            ("H100:2", Some("H100"), Some(2)),
-            ("A100-80GB", Some("A100-80GB"), Some(1)),
-            ("gpu:2", None, Some(2)),
-            ("gpu:h100:4", Some("h100"), Some(4)),
-            ("all", None, None),
-        ] {
-            let model = model.map(str::to_owned);
-            assert_eq!(gpus(text), Ok(Gpus { model, count }), "{text}");
-        }
-        for text in ["", "two", "2:H100", ":2", "H100:", "0.5", "2x", "-1"] {
-            assert!(gpus(text).is_err(), "{text}");
-        }
     }
 }

@@ -2,9 +2,10 @@
 //! final name only when it is complete.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use serde_json::{Value, json};
 use trainyard_proto::v1::Job;
 use trainyard_shared::job::accessors::split_number;
 use trainyard_shared::text::file_name::decode;
@@ -62,7 +63,10 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
     else {
         let (directory, selection) = find(&job, &asked, may_search).await?;
         mention_directory(&job.top.name, &job, &directory);
-        return download(&directory, selection, &args.to, args.ignore_times).await;
+        let files = download(&directory, selection, &args.to, args.ignore_times).await?;
+        return context
+            .output()
+            .only_value(&copied(&job.top.name, &args.to, files));
     };
     let of_member = |directory: &JobDirectory, member: &Job| {
         let mut directory = directory.clone();
@@ -91,12 +95,13 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
         let to = args
             .to
             .join(split_number(id).map_or(id, |(first, _)| first));
-        download(&directory, selection.of_job(id), &to, args.ignore_times).await
+        let files = download(&directory, selection.of_job(id), &to, args.ignore_times).await?;
+        Ok(copied(&member.name, &to, files))
     };
-    let mut failed = 0;
+    let (mut failed, mut copies) = (0, Vec::new());
     let conclude = |member: &Job, result| {
         match result {
-            Ok(()) => {}
+            Ok(copy) => copies.push(copy),
             Err(Error::Interrupted) => return Err(Error::Interrupted),
             Err(error) => {
                 note(&format!("{}: {error}", last_segment(&member.name)));
@@ -106,6 +111,7 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
         Ok(())
     };
     interruptible(ordered::each(&members, visit, conclude)).await?;
+    context.output().only_value(&copies.into())?;
     match failed {
         0 => Ok(()),
         _ => Err(Error::failure(format!(
@@ -113,6 +119,10 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
             members.len()
         ))),
     }
+}
+
+fn copied(job: &str, to: &Path, files: usize) -> Value {
+    json!({"job": job, "directory": to.to_string_lossy(), "files": files})
 }
 
 fn mention_directory(name: &str, asked: &JobDirectory, found: &JobDirectory) {

@@ -16,7 +16,7 @@ use crate::args::YesArg;
 use crate::commands::job::logs::path::{self};
 use crate::context::Context;
 use crate::error::Error;
-use crate::output::console::{confirm, note};
+use crate::output::console::confirm;
 use crate::output::text::last_segment;
 use crate::storage::client::Storage;
 use crate::storage::source::{argument, join};
@@ -98,7 +98,7 @@ pub(super) async fn run(context: &Context, args: RmArgs) -> Result<(), Error> {
     }
     for (shown, storage, path) in targets {
         storage.delete(&path, args.recursive).await?;
-        note(&format!("deleted {shown}"));
+        context.output().deleted(&shown)?;
     }
     Ok(())
 }

@@ -4,7 +4,11 @@
 //! With a prefix, a line is printed as a terminal would finally show it; until then,
 //! [`Lines::picture`] returns some of the frames.
 
+use std::borrow::Cow;
+
 use trainyard_shared::text::search::Needle;
+
+use crate::commands::job::logs::stamps::Stamps;
 
 /// Longest line that is kept together; a longer one is cut, so that a file without line feeds
 /// cannot fill the memory.
@@ -19,6 +23,10 @@ pub(crate) struct Lines {
     prefix: String,
     /// The text that lines must contain.
     only: Option<Needle>,
+    /// The times that start the lines.
+    stamps: Option<Stamps>,
+    /// The length of the file up to the next piece.
+    offset: u64,
     /// The line as a terminal would show it now.
     pending: Vec<u8>,
     /// After a carriage return, the next byte restarts the line unless it is a line feed.
@@ -45,6 +53,24 @@ impl Lines {
         self
     }
 
+    /// Starts each line with its time, if that is known.
+    pub(crate) fn set_stamps(&mut self, stamps: Option<Stamps>) {
+        self.stamps = stamps;
+    }
+
+    /// Says where in the file the next piece starts.
+    pub(crate) fn at(&mut self, offset: u64) -> &mut Self {
+        self.offset = offset;
+        self
+    }
+
+    fn lead(&self) -> Cow<'_, str> {
+        match &self.stamps {
+            Some(stamps) => format!("{} {}", stamps.text(self.offset), self.prefix).into(),
+            None => self.prefix.as_str().into(),
+        }
+    }
+
     /// Lines that begin from now on have this prefix.
     pub(crate) fn set_prefix(&mut self, prefix: String) {
         self.prefix = prefix;
@@ -52,7 +78,7 @@ impl Lines {
 
     /// Takes the next piece; gives what can be printed now.
     pub(crate) fn push(&mut self, data: &[u8]) -> Vec<u8> {
-        if self.prefix.is_empty() && self.only.is_none() {
+        if self.prefix.is_empty() && self.only.is_none() && self.stamps.is_none() {
             return data.to_vec();
         }
         let mut ready = Vec::with_capacity(data.len() + self.prefix.len());
@@ -66,6 +92,7 @@ impl Lines {
                 self.is_moving = true;
             }
             self.pending.extend_from_slice(text);
+            self.offset += piece.len() as u64;
             match end {
                 Some(b'\r') => self.returned = true,
                 Some(_) => self.take_line(&mut ready),
@@ -97,7 +124,7 @@ impl Lines {
         *rest = (*rest * 2).clamp(1, MAX_REST);
         *left = *rest;
         self.shown.clone_from(&self.pending);
-        [self.prefix.as_bytes(), &self.pending, b"\n"].concat()
+        [self.lead().as_bytes(), &self.pending, b"\n"].concat()
     }
 
     /// The file has ended: the last line, if it had no line feed.
@@ -117,7 +144,7 @@ impl Lines {
     fn take_line(&mut self, ready: &mut Vec<u8>) {
         let is_known = !self.pending.is_empty() && self.pending == self.shown;
         if !is_known && self.is_wanted() {
-            ready.extend_from_slice(self.prefix.as_bytes());
+            ready.extend_from_slice(self.lead().as_bytes());
             ready.append(&mut self.pending);
             ready.push(b'\n');
         }

@@ -18,6 +18,7 @@ mod pump;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -132,13 +133,19 @@ impl Follow {
         pictures.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let interrupt = tokio::signal::ctrl_c();
         tokio::pin!(interrupt);
+        let is_alone = self.tag.is_none();
+        let mut termination = pin!(crate::wait::terminated());
         let mut last_progress = Instant::now();
         while !*self.ended.borrow() || self.is_open() {
             let ended = *self.ended.borrow();
             tokio::select! {
-                _ = &mut interrupt, if self.tag.is_none() => {
+                _ = &mut interrupt, if is_alone => {
                     self.interrupted().await?;
                     interrupt.set(tokio::signal::ctrl_c());
+                }
+                () = &mut termination, if is_alone => {
+                    self.leave();
+                    return Err(Error::Terminated);
                 }
                 Some(event) = arriving.recv() => {
                     last_progress = Instant::now();
@@ -301,7 +308,7 @@ impl Follow {
             },
             key.clone(),
             cursor.epoch,
-            start,
+            (start, self.options.has_times),
             self.events.clone(),
             self.ended.subscribe(),
         )));
@@ -378,8 +385,15 @@ impl Follow {
             Event::Data(chunk) => {
                 cursor.offset = chunk.offset.saturating_add(chunk.data.len() as u64);
                 if let Some(Some((label, lines))) = self.files.get_mut(&key) {
-                    let ready = lines.push_after(chunk.skipped_lines, &chunk.data);
+                    let ready = lines
+                        .at(chunk.offset)
+                        .push_after(chunk.skipped_lines, &chunk.data);
                     label.write(&mut self.console, &ready)?;
+                }
+            }
+            Event::Times(stamps) => {
+                if let Some(Some((_, lines))) = self.files.get_mut(&key) {
+                    lines.set_stamps(stamps);
                 }
             }
             Event::End => self.close(&key)?,
@@ -469,7 +483,10 @@ impl Follow {
             Choice::Detach
         };
         match choice {
-            Choice::Detach => return Err(self.leave()),
+            Choice::Detach => {
+                self.leave();
+                return Err(Error::Interrupted);
+            }
             Choice::Continue => {}
             Choice::Terminate => {
                 self.api.terminate_job(self.name.as_str()).await?;
@@ -479,13 +496,12 @@ impl Follow {
     }
 
     /// Detaches, and leaves the job running.
-    fn leave(&mut self) -> Error {
+    fn leave(&mut self) {
         self.console.done_waiting();
         let flags = flags(&self.name);
         self.say("detached; the job continues");
         self.say(&format!("follow it: trainyard job logs --follow {flags}"));
         self.say(&format!("cancel it: trainyard job cancel {flags}"));
-        Error::Interrupted
     }
 
     fn conclude(mut self) -> Result<u8, Error> {

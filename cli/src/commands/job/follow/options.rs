@@ -21,6 +21,8 @@ pub(crate) struct Options {
     pub(super) own_exit_status: bool,
     /// Where to start reading files that already exist.
     pub(super) start: Start,
+    /// Whether each line starts with its time.
+    pub(super) has_times: bool,
     /// Whether Ctrl-C prompts the user, on a terminal.
     pub(super) asks: bool,
     /// Whether the steps that every job has leave no line.
@@ -36,6 +38,7 @@ impl Options {
             logs: Some(Attempts::All),
             own_exit_status: true,
             start: Start::Whole,
+            has_times: false,
             asks: false,
             is_quiet: false,
             has_result: true,
@@ -52,11 +55,12 @@ impl Options {
 
     /// Prints the output of `attempts` from `start`. Exits with 0 unless the end of the last
     /// attempt's output cannot be read.
-    pub(crate) fn of_logs(attempts: Attempts, start: Start) -> Self {
+    pub(crate) fn of_logs(attempts: Attempts, start: Start, has_times: bool) -> Self {
         Self {
             logs: Some(attempts),
             own_exit_status: false,
             start,
+            has_times,
             ..Self::whole_job()
         }
     }

@@ -10,6 +10,8 @@ use trainyard_shared::rpc::reason::NODE_UNREACHABLE;
 
 use crate::api::Api;
 use crate::api::errors::is_no_file;
+use crate::commands::job::logs::since;
+use crate::commands::job::logs::stamps::Stamps;
 use crate::commands::job::logs::start::Start;
 
 /// How often to check for an announced file that does not exist yet. Its creation causes no event.
@@ -23,6 +25,8 @@ pub(super) type Key = (u32, String);
 pub(super) enum Event {
     /// Its next bytes. The first event has only their offset.
     Data(StreamLogsResponse),
+    /// The times of the lines that it had when it was opened.
+    Times(Option<Stamps>),
     /// All of it has been sent.
     End,
     /// All that reached the share has been sent. Its node may have had more.
@@ -43,7 +47,7 @@ pub(super) async fn pump(
     search: StreamLogsRequest,
     key: Key,
     epoch: u64,
-    start: Start,
+    (start, has_times): (Start, bool),
     events: mpsc::Sender<Message>,
     mut ended: watch::Receiver<bool>,
 ) {
@@ -57,6 +61,10 @@ pub(super) async fn pump(
     request.offset = start.offset(&api, &request).await.unwrap_or(0);
     // Fails only if the printer has stopped, which aborts this task.
     let send = async |event| drop(events.send((key.clone(), epoch, event)).await);
+    if has_times {
+        let stamps = since::stamps(&api, &request).await;
+        send(Event::Times(stamps.ok().flatten())).await;
+    }
     let first = StreamLogsResponse {
         offset: request.offset,
         ..StreamLogsResponse::default()

@@ -216,7 +216,7 @@ async fn logs_of_the_latest_attempt_leave_out_the_earlier_ones() {
     scheduler.put_job(ended(job(ExecutionState::Running, attempts), 7));
     let (result, stdout, _) = follow(
         api.clone(),
-        Options::of_logs(Attempts::Latest, Start::Whole),
+        Options::of_logs(Attempts::Latest, Start::Whole, false),
     )
     .result()
     .await;
@@ -224,7 +224,7 @@ async fn logs_of_the_latest_attempt_leave_out_the_earlier_ones() {
     assert_eq!((result.unwrap(), stdout.as_str()), (0, "new\n"));
     let (_, stdout, _) = follow(
         api.clone(),
-        Options::of_logs(Attempts::Only(1), Start::Whole),
+        Options::of_logs(Attempts::Only(1), Start::Whole, false),
     )
     .result()
     .await;
@@ -309,7 +309,7 @@ async fn logs_fail_if_the_end_cannot_be_read_but_a_run_keeps_its_status() {
     scheduler.logs.set_unreachable(true);
     let attempts = vec![running(1, &[&["stdout.txt"]])];
     scheduler.put_job(ended(job(ExecutionState::Running, attempts), 0));
-    let logs = Options::of_logs(Attempts::Latest, Start::Whole);
+    let logs = Options::of_logs(Attempts::Latest, Start::Whole, false);
     let followers = [(logs, 1), (Options::whole_job(), 0)];
     let followers = followers.map(|(options, status)| (follow(api.clone(), options), status));
     for (following, status) in followers {

@@ -15,10 +15,13 @@ use tokio::time::{Instant, interval, sleep_until};
 use tonic::{Code, Status};
 use trainyard_proto::v1::{Job, WatchEvent, WatchEventType, WatchRequest, watch_event};
 use trainyard_shared::job::accessors::array_of;
+use trainyard_shared::text::time;
 
+use super::logs::since;
+use super::shortcuts::joined;
 use crate::api::{Api, Query};
 use crate::args::job_name::with_workspace;
-use crate::args::scope::any_experiment;
+use crate::args::scope::{any_experiment, node_name};
 use crate::args::{ExperimentArg, Format};
 use crate::context::Context;
 use crate::error::Error;
@@ -38,7 +41,8 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 #[command(
     after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains) and ~ \
         (case-insensitive pattern with * and ?). The fields are name, path (workspace/experiment/job), \
-        state, cluster, tool_type, user, node_count, priority, creation_time, exit_code, array, blamed_node, number, display_name and text. `state = cancelled` matches cancelled \
+        state, cluster, tool_type, user, node_count, priority, creation_time, active_time (when it finished), exit_code, array, node, blamed_node, \
+        number, display_name and text. `state = cancelled` matches cancelled \
         jobs, and `state = failed` does not. `state = stalled` matches running jobs that \
         make no progress, `state = idle` those with an idle-GPU warning, and `state = held` jobs on hold. Example:\n  --filter \
         'state = running AND cluster = gpu AND creation_time > \"2031-05-17T08:30:00Z\"'\n\nOn a terminal, the jobs of an array share \
@@ -58,6 +62,13 @@ pub(crate) struct ListArgs {
         hide_default_value = true
     )]
     pub(super) filter: String,
+    /// List only jobs that have not finished, or have finished since then: a duration ago (12h) or a
+    /// local time (08:30, 2026-11-01T12:00)
+    #[arg(long, value_name = "TIME", value_parser = since::parse)]
+    pub(super) since: Option<since::Since>,
+    /// List only jobs that run or ran on this node
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
     /// Sort by name or creation_time, optionally followed by desc [default: name; newest first on a
     /// terminal]
     #[arg(
@@ -88,9 +99,19 @@ pub(super) async fn run(
         "" if width.is_some() && !args.watch => "creation_time desc",
         order => order,
     };
+    let since = args
+        .since
+        .map(|it| time::format(&time::from_seconds(it.seconds())));
+    let since = since.map(|time| format!("active_time >= \"{time}\""));
+    let node = args.node.as_deref().map(node_name).transpose()?;
+    let node = node.map(|node| format!("node = \"{node}\""));
     let query = Query {
         parent: any_experiment(&with_workspace(context, &args.experiment).await?)?,
-        filter: args.filter.clone(),
+        filter: joined([
+            &args.filter,
+            &since.unwrap_or_default(),
+            &node.unwrap_or_default(),
+        ]),
         order_by: order_by.to_owned(),
     };
     let api = context.api()?;

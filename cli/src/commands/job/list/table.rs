@@ -8,11 +8,12 @@ use trainyard_proto::v1::{Attempt, ExecutionState, Job};
 use trainyard_shared::job::accessors::{has_ended, held_nodes};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::trial;
-use trainyard_shared::text::escape;
+use trainyard_shared::text::{escape, shorten};
 
 use super::estimates::StartEstimates;
 use crate::args::scope::is_any;
 use crate::commands::job::metrics;
+use crate::commands::job::outcome::cause;
 use crate::commands::job::parameters::parameters;
 use crate::commands::job::show::fields::{cluster, exit_code, nodes};
 use crate::output::table::Table;
@@ -88,6 +89,8 @@ pub(super) fn viewed<'a>(
     columns.extend(names.iter().map(|name| format!(">{}", name.to_uppercase())));
     let has_restarts = jobs.iter().any(|job| attempt_count(job) > 1);
     columns.extend(has_restarts.then(|| ">ATTEMPTS".to_owned()));
+    let has_reasons = !view.metrics && jobs.iter().any(|job| !cause(job).is_empty());
+    columns.extend(has_reasons.then(|| "REASON".to_owned()));
     let mut table = Table::new(&columns);
     for row in rows {
         let [job, ..] = row[..] else { continue };
@@ -114,12 +117,29 @@ pub(super) fn viewed<'a>(
                 .chain((!starts.is_empty()).then(|| own(starts_in(job))))
                 .chain(has_display_names.then(|| display_name(job)))
                 .chain(metrics::last_values(job, &names))
-                .chain(has_restarts.then(|| attempts(&row))),
+                .chain(has_restarts.then(|| attempts(&row)))
+                .chain(has_reasons.then(|| reason(&row, view))),
         );
     }
     match view.width {
         Some(width) => table.fit(width, &OPTIONAL_COLUMNS).render() + &omitted.unwrap_or_default(),
         None => table.render(),
+    }
+}
+
+/// Why a job has failed. For an array, the most frequent cause with its count.
+fn reason(row: &[&Job], view: View) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for cause in row.iter().map(|job| cause(job)).filter(|it| !it.is_empty()) {
+        *counts.entry(cause).or_default() += 1;
+    }
+    let Some((cause, count)) = counts.into_iter().max_by_key(|(_, count)| *count) else {
+        return String::new();
+    };
+    let cause = shorten::cut(cause, view.width.map_or(usize::MAX, |width| width / 3));
+    match row {
+        [_] => cause.into_owned(),
+        _ => format!("{count} x {cause}"),
     }
 }
 
@@ -304,8 +324,8 @@ mod tests {
                 &StartEstimates::new(),
                 &at(1192)
             ),
-            "NAME   CLUSTER  TOOL     NODES  STATE   EXIT  AGE    TIME  USER  GPUS  ON\n\
-             train  c        pytorch      2  failed     3  3m12s   10s  ada      2  node-2\n"
+            "NAME   CLUSTER  TOOL     NODES  STATE   EXIT  AGE    TIME  USER  GPUS  ON      REASON\n\
+             train  c        pytorch      2  failed     3  3m12s   10s  ada      2  node-2  JobFailed\n"
         );
         let any = table(
             &[failed_job()],
@@ -337,15 +357,15 @@ mod tests {
         };
         let jobs: Vec<Job> = (0..5).map(member).chain([failed_job()]).collect();
         let view = View {
-            width: Some(60),
+            width: Some(72),
             metrics: false,
         };
         let text = viewed(&jobs, "e", &StartEstimates::new(), &at(1192), view);
         assert_eq!(
             text,
-            "NAME     STATE                       TIME  USER  GPUS\n\
-             lr-0..4  3 failed, 1 queued, 1 held     -  ada      0\n\
-             train    failed                       10s  ada      2\n"
+            "NAME     STATE                       TIME  USER  GPUS  REASON\n\
+             lr-0..4  3 failed, 1 queued, 1 held     -  ada      0  3 x JobFailed\n\
+             train    failed                       10s  ada      2  JobFailed\n"
         );
         let all = table(&jobs, "e", &StartEstimates::new(), &at(1192));
         assert_eq!(all.lines().count(), 7, "programs get every job");
@@ -363,7 +383,7 @@ mod tests {
         let text = table(&jobs, "e", &StartEstimates::new(), &at(0));
         let ends = text
             .lines()
-            .filter_map(|line| line.split_whitespace().last());
+            .filter_map(|line| line.split_whitespace().nth_back(1));
         assert_eq!(ends.collect::<Vec<_>>(), ["ATTEMPTS", "1", "40"]);
         assert_eq!(attempts(&jobs.each_ref()), "1-40");
     }
@@ -409,7 +429,13 @@ mod tests {
             ..Job::default()
         };
         let text = table(&[job, failed_job()], "e", &StartEstimates::new(), &at(0));
-        assert!(text.contains("  n0,n1,n2,+5  LR=0.1 NOTE=$5\n"), "{text}");
-        assert!(text.ends_with("  node-2       -\n"), "{text}");
+        assert!(
+            text.contains("  n0,n1,n2,+5  LR=0.1 NOTE=$5  -\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("  node-2       -               JobFailed\n"),
+            "{text}"
+        );
     }
 }

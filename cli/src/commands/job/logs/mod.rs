@@ -4,6 +4,7 @@ mod execution;
 mod order;
 pub(crate) mod path;
 pub(crate) mod since;
+pub(crate) mod stamps;
 pub(crate) mod start;
 pub(crate) mod tail;
 
@@ -60,6 +61,10 @@ pub(crate) struct LogsArgs {
     /// (08:30, 2026-11-01T12:00). Accurate to ten seconds, or earlier if an agent was down
     #[arg(long, value_name = "TIME", value_parser = since::parse, conflicts_with = "tail")]
     since: Option<since::Since>,
+    /// Start each line with the time by which it was written, which is up to ten seconds late, or
+    /// more if an agent was down
+    #[arg(short, long)]
+    timestamps: bool,
     /// Print only lines that contain this text, case-insensitive. With --tail, only those lines are
     /// searched
     #[arg(long, value_name = "TEXT")]
@@ -95,7 +100,7 @@ pub(super) async fn run(context: &Context, args: &LogsArgs) -> Result<u8, Error>
     }
     if args.follow && args.file.is_none() && !members.iter().all(has_ended) {
         let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
-        let options = Options::of_logs(attempts, args.start());
+        let options = Options::of_logs(attempts, args.start(), args.timestamps);
         let names = Vec::from_iter(members.into_iter().map(|job| job.name));
         return interruptible(group::run(&api, &names, options, args.grep.as_deref())).await;
     }
@@ -160,10 +165,15 @@ async fn print(api: Api, mut job: Job, args: &LogsArgs) -> Result<u8, Error> {
     }
     if follows {
         let attempts = args.attempt.map_or(Attempts::Latest, Attempts::Only);
-        return Follow::new(api, name, console, Options::of_logs(attempts, args.start()))
-            .only(args.grep.as_deref())
-            .run()
-            .await;
+        return Follow::new(
+            api,
+            name,
+            console,
+            Options::of_logs(attempts, args.start(), args.timestamps),
+        )
+        .only(args.grep.as_deref())
+        .run()
+        .await;
     }
     print_present(&api, &job, &name, args, &mut console).await?;
     Ok(0)
@@ -186,32 +196,32 @@ async fn print_file(
     };
     request.offset = args.start().offset(api, &request).await?;
     let most = args.tail.filter(|_| !args.follow);
-    match (args.grep.as_deref(), most) {
-        (None, None) => file::stream(api, request, console).await,
-        (text, most) => print_some(api, request, text, most, console).await,
+    if args.grep.is_none() && most.is_none() && !args.timestamps {
+        return file::stream(api, request, console).await;
     }
+    let mut lines = Lines::new(String::new()).only(args.grep.as_deref());
+    if args.timestamps {
+        lines.set_stamps(since::stamps(api, &request).await?);
+    }
+    print_some(api, request, lines, most, console).await
 }
 
-/// Prints the lines of one file that contain `text`, of its `most` next lines. The file may grow
+/// Prints what `lines` keeps of the `most` next lines of one file. The file may grow
 /// faster than it can be read.
 async fn print_some(
     api: &Api,
     request: StreamLogsRequest,
-    text: Option<&str>,
+    mut lines: Lines,
     most: Option<usize>,
     console: &mut Console,
 ) -> Result<(), Error> {
-    let mut lines = Lines::new(String::new()).only(text);
     let mut chunks = api.client().stream_logs(request);
     let mut left = most.unwrap_or(usize::MAX);
     let mut copy = None;
     while let Some(chunk) = chunks.message().await? {
         copy = chunk.may_be_incomplete.then_some(chunk.file);
         let data = tail::take_lines(&chunk.data, &mut left);
-        match text {
-            Some(_) => console.out(&lines.push_after(chunk.skipped_lines, data))?,
-            None => console.out(data)?,
-        }
+        console.out(&lines.at(chunk.offset).push_after(chunk.skipped_lines, data))?;
         if left == 0 {
             break;
         }
@@ -254,6 +264,10 @@ async fn print_present(
         start: args.start(),
     });
     let mut logs: Vec<_> = logs.collect();
+    for log in logs.iter_mut().filter(|_| args.timestamps) {
+        log.lines
+            .set_stamps(since::stamps(api, &log.request).await?);
+    }
     // The last lines of a growing file are counted as they are printed.
     let mut has_order = args.tail.is_none() || attempt.end_time.is_some();
     while !logs.is_empty() {
@@ -268,7 +282,9 @@ async fn print_present(
         if skipped.contains(&file) {
             continue;
         }
-        let write = |skipped, data: &[u8]| label.write(console, &lines.push_after(skipped, data));
+        let write = |offset, skipped, data: &[u8]| {
+            label.write(console, &lines.at(offset).push_after(skipped, data))
+        };
         match read_present(api, request, start, args.tail, write).await {
             Ok(true) => copies.push(file),
             Ok(false) => {}
@@ -328,7 +344,7 @@ async fn read_present(
     mut request: StreamLogsRequest,
     start: Start,
     tail: Option<usize>,
-    mut write: impl FnMut(Option<u64>, &[u8]) -> Result<(), Error>,
+    mut write: impl FnMut(u64, Option<u64>, &[u8]) -> Result<(), Error>,
 ) -> Result<bool, Error> {
     request.offset = start.offset(api, &request).await?;
     let mut chunks = api.client().stream_logs(request);
@@ -340,6 +356,7 @@ async fn read_present(
     {
         may_be_incomplete = chunk.may_be_incomplete;
         write(
+            chunk.offset,
             chunk.skipped_lines,
             tail::take_lines(&chunk.data, &mut left),
         )?;
@@ -454,6 +471,7 @@ mod tests {
             follow: false,
             tail,
             since: None,
+            timestamps: false,
             grep: None,
             attempt: None,
         };

@@ -83,7 +83,10 @@ pub(super) async fn interleave(
                 let data = unread.split_to(unread.len().min((end - *offset) as usize));
                 *offset += data.len() as u64;
                 log.start = Start::Offset(*offset);
-                log.label.write(console, &log.lines.push(&data))?;
+                log.label.write(
+                    console,
+                    &log.lines.at(*offset - data.len() as u64).push(&data),
+                )?;
             }
         }
     }

@@ -8,6 +8,7 @@ use trainyard_proto::v1::{Attempt, Job, StreamLogsRequest};
 use trainyard_shared::job::accessors::all_parts;
 use trainyard_shared::text::duration;
 
+use super::stamps::Stamps;
 use crate::api::Api;
 use crate::api::errors::is_no_file;
 use crate::args::time;
@@ -24,6 +25,16 @@ pub(crate) enum Since {
     Ago(i64),
     /// Seconds since 1970.
     At(i64),
+}
+
+impl Since {
+    /// Seconds since 1970. The schedulers' clock is known only after an answer.
+    pub(crate) fn seconds(self) -> i64 {
+        match self {
+            Self::Ago(seconds) => now().seconds.saturating_sub(seconds),
+            Self::At(time) => time,
+        }
+    }
 }
 
 /// Parses a timestamp, or a duration before now.
@@ -48,19 +59,36 @@ pub(crate) async fn begin(
     since: Since,
 ) -> Result<u64, Status> {
     let job = api.get_job(&request.name).await?;
-    // Only after an answer is the schedulers' time known.
-    let since = match since {
-        Since::Ago(seconds) => now().seconds.saturating_sub(seconds),
-        Since::At(time) => time,
-    };
+    let since = since.seconds();
     // A node records no length when an attempt ends.
     let end = attempt(&job, request).and_then(|attempt| attempt.end_time);
     if end.is_some_and(|end| end.seconds < since) {
         return super::tail::begin(api, request, 0).await;
     }
-    let Some(file) = notes(&job, request) else {
-        return Ok(0);
+    let stamps = records(api, &job, request, "--since").await?;
+    Ok(stamps.map_or(0, |stamps| stamps.length_at(since)))
+}
+
+/// The times of the file's lines. `None` if they are not known.
+pub(crate) async fn stamps(
+    api: &Api,
+    request: &StreamLogsRequest,
+) -> Result<Option<Stamps>, Status> {
+    let job = api.get_job(&request.name).await?;
+    records(api, &job, request, "--timestamps").await
+}
+
+async fn records(
+    api: &Api,
+    job: &Job,
+    request: &StreamLogsRequest,
+    flag: &str,
+) -> Result<Option<Stamps>, Status> {
+    let Some(file) = notes(job, request) else {
+        return Ok(None);
     };
+    let end = attempt(job, request).and_then(|attempt| attempt.end_time);
+    let of = |text: &str| Some(Stamps::of(text, &request.file, end.map(|end| end.seconds)));
     let wanted = StreamLogsRequest {
         file,
         offset: 0,
@@ -69,22 +97,22 @@ pub(crate) async fn begin(
         ..request.clone()
     };
     match timeout(RECORDS_TIMEOUT, read(api, wanted)).await {
-        Ok(Ok(text)) => Ok(offset(&text, &request.file, since)),
+        Ok(Ok(text)) => Ok(of(&text)),
         // The job has just started. Old data: attempts of early releases have no such records.
-        Ok(Err(status)) if is_no_file(&status) => Ok(0),
+        Ok(Err(status)) if is_no_file(&status) => Ok(of("")),
         Ok(Err(status)) if status.code() != Code::FailedPrecondition => Err(status),
         // The log itself may be on a share.
         Ok(Err(_)) | Err(_) => {
             note(&format!(
-                "trainyard: ignoring --since for {}, because its node is lost or does not respond",
+                "trainyard: ignoring {flag} for {}, because its node is lost or does not respond",
                 request.file
             ));
-            Ok(0)
+            Ok(None)
         }
     }
 }
 
-pub(super) async fn read(api: &Api, request: StreamLogsRequest) -> Result<String, Status> {
+pub(crate) async fn read(api: &Api, request: StreamLogsRequest) -> Result<String, Status> {
     let mut chunks = api.client().stream_logs(request);
     let mut text = Vec::new();
     while let Some(chunk) = chunks.message().await? {
@@ -111,20 +139,6 @@ fn notes(job: &Job, request: &StreamLogsRequest) -> Option<String> {
     Some(format!("times-{}.txt", last_segment(&node.node)))
 }
 
-/// The last length that was noted before that time.
-fn offset(notes: &str, file: &str, since: i64) -> u64 {
-    let mut found = 0;
-    for line in notes.lines() {
-        if let [time, bytes, name] = line.split(' ').collect::<Vec<_>>()[..]
-            && name == file
-            && time.parse().is_ok_and(|time: i64| time <= since)
-        {
-            found = bytes.parse().unwrap_or(found);
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,9 +147,13 @@ mod tests {
     fn a_time_maps_to_an_offset() {
         let notes = "10 3 stdout.txt\n20 1 stderr.txt\n30 9 stdout.txt\n";
         for (since, place) in [(5, 0), (10, 3), (29, 3), (99, 9)] {
-            assert_eq!(offset(notes, "stdout.txt", since), place, "{since}");
+            assert_eq!(
+                Stamps::of(notes, "stdout.txt", None).length_at(since),
+                place,
+                "{since}"
+            );
         }
-        assert_eq!(offset("damaged", "stdout.txt", 9), 0);
+        assert_eq!(Stamps::of("damaged", "stdout.txt", None).length_at(9), 0);
     }
 
     #[tokio::test]

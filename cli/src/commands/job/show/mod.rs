@@ -79,6 +79,11 @@ pub(super) async fn run(context: &Context, args: &ShowArgs) -> Result<u8, Error>
             name,
             ..StreamLogsRequest::default()
         };
+        if context.output().is_for_programs() {
+            let text = super::logs::since::read(&api, request).await?;
+            let variables = text.lines().filter_map(|line| line.split_once('='));
+            return context.output().value(&variables.collect()).map(|()| 0);
+        }
         file::stream(&api, request, &mut Console::standard()).await?;
         return Ok(0);
     }
@@ -276,6 +281,7 @@ fn details(job: &Job, explained: &JobExplanation, files: &Locations, now: &Times
         .add("Started", time(info.start_time.as_ref()))
         .add("Finished", time(info.end_time.as_ref()))
         .add("Cancelled by", &job.ended_by)
+        .add("Reason for the hold", &job.hold_reason)
         .add("Exit code", exit_code(job))
         .add("Retries", retries(job))
         .add("Avoids", avoids(job))

@@ -21,7 +21,6 @@ use crate::args::{ExperimentArg, GlobalArgs, defaults};
 use crate::context::Context;
 use crate::error::Error;
 use crate::output::console::{Console, warn};
-use crate::output::write;
 use crate::remote_exec::{self, ExecTarget, StreamArgs};
 use crate::wait::interruptible;
 
@@ -110,7 +109,9 @@ pub(crate) async fn config(context: &Context, args: &ConfigArgs) -> Result<u8, E
             "you have no running job to connect to; start one with `trainyard run --detach -- sleep 4h`",
         ));
     }
-    write(&text)?;
+    context
+        .output()
+        .text_or_value(&text, &serde_json::json!({"config": text}))?;
     Ok(0)
 }
 

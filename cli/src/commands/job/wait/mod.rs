@@ -7,6 +7,8 @@ pub(crate) mod running;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use tokio::time::timeout;
+use trainyard_shared::text::duration;
 
 use super::follow::{Follow, Options};
 use super::outcome::result;
@@ -34,37 +36,82 @@ use trainyard_shared::job::set;
 pub(crate) struct WaitArgs {
     #[command(flatten)]
     jobs: SelectionArgs,
+    /// Stop waiting after this time, such as 30m, and exit with 124; the jobs continue
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    timeout: Option<prost_types::Duration>,
     /// Accepted for compatibility; changes are shown as they happen
     #[arg(long, hide = true, value_name = "SECONDS")]
     interval: Option<u32>,
 }
 
 pub(super) async fn run(context: &Context, args: &WaitArgs) -> Result<u8, Error> {
-    let mut names = args.jobs.named(context).await?;
+    let named = args.jobs.named(context).await?;
     let api = context.api()?;
-    let jobs = expand(&api, &names).await?;
-    if matches!((&names[..], &jobs[..]), ([name], [job]) if name.as_str() == job) {
-        let options = Options::states_only();
-        return Follow::new(api, names.remove(0), Console::standard(), options)
-            .run()
-            .await;
-    }
-    let mut console = Console::standard();
-    let wait = async {
-        let names = match &args.jobs.filter {
-            Some(filter) => unfinished(&api, &args.jobs.parent(context).await?, filter).await?,
-            None => jobs,
-        };
-        wait_for(&api, &names, args.jobs.filter.is_some(), &mut console).await
+    let mut names = match &args.jobs.filter {
+        Some(filter) => unfinished(&api, &args.jobs.parent(context).await?, filter).await?,
+        None => expand(&api, &named).await?,
     };
-    interruptible(wait).await
+    let single = match (&named[..], &names[..]) {
+        ([name], [job]) if name.as_str() == job => Some(name),
+        _ => None,
+    };
+    let wait = async {
+        let mut console = Console::standard();
+        match single {
+            Some(name) => {
+                Follow::new(api.clone(), name.clone(), console, Options::states_only())
+                    .run()
+                    .await
+            }
+            None => {
+                interruptible(wait_for(
+                    &api,
+                    &mut names,
+                    args.jobs.filter.is_some(),
+                    &mut console,
+                ))
+                .await
+            }
+        }
+    };
+    let status = match args.timeout {
+        None => wait.await,
+        Some(limit) => {
+            let ended = timeout(limit.try_into().unwrap_or_default(), wait).await;
+            let limit = duration::exact(&limit);
+            let text =
+                format!("not finished after {limit}; nothing was cancelled, so you can wait again");
+            ended.unwrap_or(Err(Error::TimedOut(text)))
+        }
+    }?;
+    print_for_programs(context, &names, single.is_some()).await?;
+    Ok(status)
+}
+
+/// Prints the jobs that still exist, if the format is JSON or YAML.
+async fn print_for_programs(
+    context: &Context,
+    names: &[String],
+    is_single: bool,
+) -> Result<(), Error> {
+    let output = context.output();
+    if !output.is_for_programs() {
+        return Ok(());
+    }
+    let found = fetch(&context.api()?, &names.iter().cloned().collect()).await?;
+    let mut found = BTreeMap::from_iter(found);
+    let jobs = Vec::from_iter(names.iter().filter_map(|name| found.remove(name)?));
+    match &jobs[..] {
+        [job] if is_single => output.one(job, |_| String::new()),
+        jobs => output.list(jobs, |_| String::new()),
+    }
 }
 
 /// Reports each job's end, and returns the exit status of `job wait`. With `known`, a missing job
-/// counts as deleted instead of being an error.
+/// counts as deleted instead of being an error. A continuation replaces its job in `names`.
 pub(super) async fn wait_for(
     api: &Api,
-    names: &[String],
+    names: &mut [String],
     known: bool,
     console: &mut Console,
 ) -> Result<u8, Error> {
@@ -96,8 +143,7 @@ pub(super) async fn wait_for(
             console.waiting_on_terminal(&waiting(left));
         }
     };
-    let mut names = names.to_vec();
-    let ends = until_settled(api, &mut names, known, &mut tell).await;
+    let ends = until_settled(api, names, known, &mut tell).await;
     console.done_waiting();
     let ends = ends?;
     if cancelled > 1 {
@@ -110,7 +156,7 @@ pub(super) async fn wait_for(
         "trainyard: {succeeded} of {} succeeded",
         count(names.len() as u64, "job")
     ));
-    Ok(overall(&names, &ends))
+    Ok(overall(names, &ends))
 }
 
 /// A job that has ended may be retried or continued while the others still run. This then waits
@@ -214,7 +260,7 @@ mod tests {
         let (output, mut console) = CapturedOutput::console();
         let names = [name_of("ft-0"), name_of("ft-1")];
         for (names, status) in [(&names[..], 0), (&names[..1], 1)] {
-            let ended = wait_for(&api, names, false, &mut console).await;
+            let ended = wait_for(&api, &mut names.to_vec(), false, &mut console).await;
             assert_eq!(ended.unwrap(), status);
         }
         assert!(output.text().contains("ft-0 was cancelled"));
@@ -229,7 +275,9 @@ mod tests {
         let (output, mut console) = CapturedOutput::console();
         let names = [name_of("c"), name_of("a"), name_of("b")];
         assert_eq!(
-            wait_for(&api, &names, false, &mut console).await.unwrap(),
+            wait_for(&api, &mut names.clone(), false, &mut console)
+                .await
+                .unwrap(),
             4
         );
         let text = output.text();
@@ -259,7 +307,7 @@ mod tests {
             scheduler.put_job(job);
         }
         let (output, mut console) = CapturedOutput::console();
-        wait_for(&api, &ids.map(name_of), false, &mut console)
+        wait_for(&api, &mut ids.map(name_of), false, &mut console)
             .await
             .unwrap();
         let text = output.text();
@@ -274,7 +322,7 @@ mod tests {
         scheduler.put("b", ExecutionState::Succeeded);
         let (output, mut console) = CapturedOutput::console();
         let wait = tokio::spawn(async move {
-            wait_for(&api, &[name_of("a"), name_of("b")], false, &mut console).await
+            wait_for(&api, &mut [name_of("a"), name_of("b")], false, &mut console).await
         });
         output.shows("b succeeded").await;
         scheduler.put("a", ExecutionState::Succeeded);
@@ -285,7 +333,10 @@ mod tests {
     async fn an_empty_selection_is_reported() {
         let (_scheduler, api) = start_scheduler().await;
         let (output, mut console) = CapturedOutput::console();
-        assert_eq!(wait_for(&api, &[], false, &mut console).await.unwrap(), 0);
+        assert_eq!(
+            wait_for(&api, &mut [], false, &mut console).await.unwrap(),
+            0
+        );
         assert!(output.text().contains("no unfinished job"));
     }
 }

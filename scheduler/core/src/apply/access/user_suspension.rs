@@ -81,7 +81,7 @@ impl State {
         let job = self.jobs.model(name);
         if !job.is_some_and(|job| job.spec.iter().any(forbids_requeue)) {
             // Refused only for an attempt that is stopping already.
-            let _ = self.requeue_on_request(context, name, false);
+            let _ = self.requeue_on_request(context, name, false, "");
             return;
         }
         let message = format!(

@@ -14,6 +14,7 @@ use crate::apply::jobs::changes::{CLUSTER, CLUSTERS, CONSTRAINTS, HELD, PRIORITY
 use crate::apply::jobs::running::{can_requeue_while_stopping, only_limits};
 use crate::model::job::{COMMENT, DISPLAY_NAME};
 use crate::model::outcome::{Refusal, Reply};
+use crate::model::stops;
 use crate::rules::job_admission::Request;
 use crate::state::State;
 
@@ -49,7 +50,7 @@ impl State {
         let is_slurm = job.spec.iter().any(|it| it.slurm_settings.is_some());
         if action == JobAction::Requeue && is_slurm && can_requeue_while_stopping(&job) {
             drop(job);
-            return self.requeue_on_request(context, name, change.hold);
+            return self.requeue_on_request(context, name, change.hold, &change.reason);
         }
         // Terminating a job that has ended has no effect and is no error.
         if action != JobAction::Terminate && !applies_to(change, job.execution_state()) {
@@ -84,6 +85,10 @@ impl State {
                 {
                     self.apply_update(context, &update)?;
                 }
+                if !change.reason.is_empty() {
+                    (self.jobs).edit(name, |job| job.hold_reason.clone_from(&change.reason));
+                    self.job_changed(context, name);
+                }
                 if change.user_hold {
                     // The job stays held, without the operator's hold.
                     self.record_admission(
@@ -103,10 +108,17 @@ impl State {
                 };
                 self.apply_retry(context, &job, spec.constraints, change.hold, secrets)?;
             }
-            JobAction::Requeue => self.requeue_on_request(context, name, change.hold)?,
+            JobAction::Requeue => {
+                self.requeue_on_request(context, name, change.hold, &change.reason)?
+            }
             JobAction::Signal => self.signal_job(context, name, change)?,
-            JobAction::Terminate => {
+            JobAction::Terminate if change.reason.is_empty() => {
                 self.end_job(context, name, TerminateCause::Requested);
+            }
+            JobAction::Terminate => {
+                let cause = TerminateCause::Requested;
+                let error = stops::with_reason(stops::terminated(cause), &change.reason);
+                self.end_job_with(context, name, cause, error);
             }
             JobAction::Delete if !is_deleting => self.begin_deleting_job(context, name),
             JobAction::Delete | JobAction::Unspecified => {}

@@ -153,6 +153,9 @@ impl State {
             }
             if has(HELD) {
                 (job.held, job.held_by_suspension) = (wanted.held, false);
+                if !job.held {
+                    job.hold_reason.clear();
+                }
             }
             let stored = job.spec.get_or_insert_default();
             (stored.display_name, stored.comment) = (spec.display_name, spec.comment);
@@ -372,6 +375,7 @@ impl State {
             job.retry_count = 0;
             (job.held, job.held_by_suspension) = (hold, false);
             job.ended_by.clear();
+            job.hold_reason.clear();
             if set::name(job).is_some() {
                 job.set_set_phase(SetPhase::Waiting);
             }

@@ -36,18 +36,26 @@ impl State {
         context: &mut Context,
         name: &str,
         hold: bool,
+        reason: &str,
     ) -> Result<(), Refusal> {
         let job = Refusal::if_missing(self.jobs.open(name), name)?;
         if job.spec.as_ref().is_some_and(forbids_requeue) {
             let message = format!("{name} does not allow a requeue; cancel it and submit it again");
             return Err(Refusal::precondition(name, message));
         }
-        if !(is_slurm(job) && can_requeue_while_stopping(job)) {
-            live_attempt(job)?;
-        }
+        let can_stop = match live_attempt(job) {
+            Ok(_) => true,
+            Err(_) if is_slurm(job) && can_requeue_while_stopping(job) => true,
+            // The attempt keeps its result, and the hold prevents another.
+            Err(_) if hold && self.level.has(Feature::CHANGE_REASONS) => false,
+            Err(refusal) => return Err(refusal),
+        };
         if let Some(job) = self.jobs.get_mut(name) {
             job.held |= hold;
-            if job.execution_state() == ExecutionState::Terminating {
+            if hold {
+                reason.clone_into(&mut job.hold_reason);
+            }
+            if can_stop && job.execution_state() == ExecutionState::Terminating {
                 set_state(job, ExecutionState::Queued, context);
             }
         }
@@ -57,9 +65,9 @@ impl State {
             Request::default().holding(hold.then_some(true)),
         );
         // A preemption stays one.
-        let attempt = self.jobs.attempt_mut(name);
+        let attempt = self.jobs.attempt_mut(name).filter(|_| can_stop);
         if let Some(attempt) = attempt.filter(|it| it.outcome() != AttemptOutcome::Preempted) {
-            stops::requeue(attempt, &context.user);
+            stops::requeue(attempt, &context.user, reason);
         }
         self.job_changed(context, name);
         Ok(())

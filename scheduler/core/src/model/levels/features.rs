@@ -169,4 +169,6 @@ impl Feature {
     pub const SHORT_JOBS: Self = Self(22);
     /// A new cluster has a stall timeout and a warning about idle GPUs, which zero turns off.
     pub const WATCHED_CLUSTERS: Self = Self(22);
+    /// A cancellation, a hold and a requeue can have a reason.
+    pub const CHANGE_REASONS: Self = Self(22);
 }

@@ -55,6 +55,10 @@ const RULES: &[Rule] = &[
         }
         _ => specs(kind).any(trial::is_requested),
     }),
+    (Feature::CHANGE_REASONS, |kind| match kind {
+        Kind::ChangeJobs(jobs) => jobs.change.iter().any(|it| !it.reason.is_empty()),
+        _ => false,
+    }),
     (Feature::WATCHED_CLUSTERS, |kind| match kind {
         Kind::CreateCluster(CreateCluster { cluster, .. })
         | Kind::UpdateCluster(UpdateCluster { cluster, .. }) => cluster.iter().any(|it| {

@@ -3,7 +3,7 @@
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::ids;
 
-use super::{Actual, Field, Filter, Operator, Value, glob};
+use super::{Actual, Field, Filter, Operator, Value, active_time, glob};
 use crate::model::digest::Digest;
 use crate::state::jobs::Slot;
 
@@ -84,6 +84,7 @@ impl Filter {
                 Field::NodeCount => Actual::Number(facts.node_count.into()),
                 Field::Priority => Actual::Enumeration(facts.priority.into()),
                 Field::CreationTime => facts.creation_time.map_or(Actual::Absent, Actual::Time),
+                Field::ActiveTime => active_time(facts.end_time, facts.state),
                 Field::ExitCode => {
                     (facts.exit_code).map_or(Actual::Absent, |code| Actual::Number(code.into()))
                 }

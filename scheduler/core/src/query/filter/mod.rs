@@ -27,7 +27,7 @@ use trainyard_proto::v1::{
     AllocationState, Cluster, ExecutionState, Job, Node, NodeState, PowerState, ProvisioningState,
     SchedulingPriority,
 };
-use trainyard_shared::job::accessors::{is_final, reported_state};
+use trainyard_shared::job::accessors::{all_parts, is_final, reported_state};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::names::{ids, last_segment};
 use trainyard_shared::text::short_names::{self, spelled_out};
@@ -116,6 +116,10 @@ enum Field {
     Number,
     Priority,
     CreationTime,
+    /// When a job finished, or the end of time.
+    ActiveTime,
+    /// Any node of a job's attempts.
+    Node,
     ExitCode,
     Array,
     BlamedNode,
@@ -185,6 +189,8 @@ impl Kind {
                 ("number", Field::Number),
                 ("display_name", Field::DisplayName),
                 ("text", Field::Text),
+                ("node", Field::Node),
+                ("active_time", Field::ActiveTime),
             ],
             Self::Node => &[
                 ("name", Field::Name),
@@ -425,6 +431,15 @@ impl Filter {
                     })
                 }
                 Field::CreationTime => job.creation_time.map_or(Actual::Absent, Actual::Time),
+                Field::ActiveTime => {
+                    let end = job.execution_info.as_ref().and_then(|info| info.end_time);
+                    active_time(end, reported_state(job))
+                }
+                Field::Node => {
+                    let parts = job.attempts.iter().flat_map(all_parts);
+                    let nodes = parts.map(|part| &*part.node).filter(|it| !it.is_empty());
+                    return term.matches_one_of(nodes);
+                }
                 Field::ExitCode => job
                     .execution_info
                     .as_ref()
@@ -482,6 +497,15 @@ impl Filter {
             })
         })
     }
+}
+
+fn active_time(end: Option<Timestamp>, state: ExecutionState) -> Actual<'static> {
+    let never = Timestamp {
+        seconds: i64::MAX,
+        nanos: 0,
+    };
+    let time = if is_final(state) { end } else { Some(never) };
+    time.map_or(Actual::Absent, Actual::Time)
 }
 
 /// Makes comparisons with a final state use the state that lists show. The exception is

@@ -91,14 +91,14 @@ impl<'a> Reader<'a> {
             | Field::Stalled
             | Field::Held
             | Field::Idle => Value::Enumeration(true.into()),
-            Field::Name | Field::Cluster | Field::BlamedNode => {
+            Field::Name | Field::Cluster | Field::BlamedNode | Field::Node => {
                 Value::Name(kind.name_of(field, &text, operator).map_err(error)?)
             }
             Field::NodeCount | Field::Number | Field::ExitCode => Value::Number(
                 text.parse()
                     .map_err(|_| error(format!("{} is not a whole number", shorten(&text))))?,
             ),
-            Field::CreationTime => Value::Time(
+            Field::CreationTime | Field::ActiveTime => Value::Time(
                 trainyard_shared::text::time::parse(&text).map_err(|e| error(e.to_string()))?,
             ),
             _ => match kind.values(field) {

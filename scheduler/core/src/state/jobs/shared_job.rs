@@ -290,6 +290,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         held,
         held_by_suspension,
         held_by_operator,
+        hold_reason,
         operator_limits,
         only_workspace,
         awaits_recovery,
@@ -344,6 +345,7 @@ fn is_rest_equal(one: &Job, other: &Job) -> bool {
         && *held == other.held
         && *held_by_suspension == other.held_by_suspension
         && *held_by_operator == other.held_by_operator
+        && *hold_reason == other.hold_reason
         && *operator_limits == other.operator_limits
         && *only_workspace == other.only_workspace
         && *awaits_recovery == other.awaits_recovery

@@ -193,7 +193,11 @@ fn a_stopped_trial_uses_no_retry_and_the_job_keeps_its_place() {
     site.run_for(SHORT);
     assert!(site.ends.contains_key(&gang));
     assert_eq!(site.attempts(&job)[0].errors[0].code, "TrialEnded");
-    assert_eq!(site.state.job(&job).unwrap().retry_count, 0);
+    let mut stopped = Job::clone(&site.state.job(&job).unwrap());
+    assert_eq!(stopped.retry_count, 0);
+    let status = stopped.attempts[0].nodes[0].status.get_or_insert_default();
+    status.metrics.push(PrintedMetric::default());
+    assert_eq!(trainyard_shared::job::log_metrics::metrics(&stopped), []);
     assert_eq!(site.explain(&job).queue_position, 1);
     site.run_for(DAY);
     let real = &site.attempts(&job)[1];

@@ -67,6 +67,7 @@ fn ended(job: &Job) -> Html {
             @if let Some((start, end)) = info.start_time.zip(info.end_time) { " after " (length(seconds(&start, &end))) }
             "."
         }
+        @if let Some(reason) = trainyard_shared::job::accessors::cancel_reason(job) { p.remark { "Reason: " (reason) } }
         @if let Some(trial) = trial::describe(job) { p.remark { (capital(&trial)) "." } }
         (errors(&info.errors))
     }

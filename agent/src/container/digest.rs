@@ -81,7 +81,9 @@ async fn ask_by(scheme: &str, image: &Reference, login: Option<&Login>) -> Resul
     let mut response = send(scheme, Method::HEAD, url.clone(), None).await?;
     if let Some(challenge) = header(&response, "www-authenticate") {
         let mut authorization = basic(image.registry(), host, login);
-        if let Some(realm) = parameter(challenge, "realm").filter(|it| it.contains("://")) {
+        // The realm of a Basic challenge can be a URL too.
+        let is_bearer = challenge.to_ascii_lowercase().starts_with("bearer ");
+        if let Some(realm) = parameter(challenge, "realm").filter(|_| is_bearer) {
             let query = [
                 (
                     "service",
@@ -203,13 +205,19 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
+    use trainyard_proto::v1::{ImageSourceRegistry, PrivateRegistryCredentials};
+
     use super::*;
 
     /// A registry without TLS that hands out a token for the tag `1`.
     fn registry(digest: String) -> String {
+        registry_with("Bearer", "Bearer t", digest)
+    }
+
+    fn registry_with(scheme: &str, accepted: &'static str, digest: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let challenge = format!("Bearer realm=\"http://{address}/token\",service=\"a b\"");
+        let challenge = format!("{scheme} realm=\"http://{address}/token\",service=\"a b\"");
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let mut request = [0; 4_096];
@@ -217,7 +225,7 @@ mod tests {
                 let request = String::from_utf8_lossy(&request[..length]);
                 let response = if request.starts_with("GET /token?service=a") {
                     "200 OK\r\n\r\n{\"token\": \"t\"}".to_owned()
-                } else if !request.contains("authorization: Bearer t\r\n") {
+                } else if !request.contains(&format!("authorization: {accepted}\r\n")) {
                     format!("401 Unauthorized\r\nWww-Authenticate: {challenge}\r\n\r\n")
                 } else if request.starts_with("HEAD /v2/a/b/manifests/1 ") {
                     format!("200 OK\r\nDocker-Content-Digest: {digest}\r\n\r\n")
@@ -237,5 +245,24 @@ mod tests {
         let image = |tag| Reference::parse(&format!("{address}/a/b:{tag}")).unwrap();
         assert_eq!(ask(&image(1), None).await, Ok(digest));
         assert!(ask(&image(2), None).await.unwrap_err().contains("404"));
+    }
+
+    #[tokio::test]
+    async fn a_basic_challenge_gets_the_login_even_if_its_realm_is_a_url() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let address = registry_with("Basic", "Basic dTpw", digest.clone());
+        let image = format!("{address}/a/b:1");
+        let source = ImageSourceRegistry {
+            image: image.clone(),
+            credentials: Some(PrivateRegistryCredentials {
+                username: "u".into(),
+                password: "p".into(),
+                ..PrivateRegistryCredentials::default()
+            }),
+            ..ImageSourceRegistry::default()
+        };
+        let login = Login::of(&source, &image);
+        let image = Reference::parse(&image).unwrap();
+        assert_eq!(ask(&image, login.as_ref()).await, Ok(digest));
     }
 }

@@ -2,16 +2,13 @@
 #   trainyard job create rl -f grpo.yaml --context . --venv $VIRTUAL_ENV
 jobs:
   - name: trainer
-    resourcesPerNode: {gpus: 1}
-    environmentVariables:
-      - {name: REWARD_URL, value: "http://$TRAINYARD_HOSTS_REWARD:$TRAINYARD_PORT_REWARD"}
-      # Remove this variable to use a model from the Hub.
-      - {name: HF_HUB_OFFLINE, value: 1}
-    customToolkitSettings:
-      commandLine: python train_grpo.py
+    gpus: 1
+    # Remove this variable to use a model from the Hub.
+    env: {HF_HUB_OFFLINE: 1}
+    command: REWARD_URL=http://$TRAINYARD_HOSTS_REWARD:$TRAINYARD_PORT_REWARD python train_grpo.py
 
   - name: reward
     service: true
-    resourcesPerNode: {gpus: 0, cpus: 1}
-    customToolkitSettings:
-      commandLine: python reward_server.py $TRAINYARD_HOSTS_REWARD $TRAINYARD_PORT_REWARD
+    gpus: 0
+    cpus: 1
+    command: python reward_server.py $TRAINYARD_HOSTS_REWARD $TRAINYARD_PORT_REWARD

@@ -4,17 +4,18 @@ jobs:
   - name: replica
     replicas: 4
     restartAlone: true
-    resourcesPerNode: {gpus: 1}
-    constraints: {maxRetryCount: 3}
+    gpus: 1
+    retries: 3
+    env: &quiet {RUST_LOG: warn}  # By default, torchft logs several lines for each step.
+    # Unlike env, this key expands the set's variables.
     environmentVariables:
       - {name: TORCHFT_LIGHTHOUSE, value: "http://$TRAINYARD_HOSTS_LIGHTHOUSE:$TRAINYARD_PORT_LIGHTHOUSE"}
-      - &quiet {name: RUST_LOG, value: warn}  # By default, torchft logs several lines for each step.
     torchrunSettings:
       pythonScriptFilePath: train_torchft.py
 
   - name: lighthouse
     service: true
-    resourcesPerNode: {gpus: 0, cpus: 1}
-    environmentVariables: [*quiet]
-    customToolkitSettings:
-      commandLine: torchft_lighthouse --min_replicas 2 --bind $TRAINYARD_HOSTS_LIGHTHOUSE:$TRAINYARD_PORT_LIGHTHOUSE
+    gpus: 0
+    cpus: 1
+    env: *quiet
+    command: torchft_lighthouse --min_replicas 2 --bind $TRAINYARD_HOSTS_LIGHTHOUSE:$TRAINYARD_PORT_LIGHTHOUSE

@@ -43,7 +43,7 @@ def build_manager(model: torch.nn.Module, optimizer: torch.optim.Optimizer) -> t
         # Must outlast a start-up, because a single survivor waits for a second replica.
         quorum_timeout=timedelta(minutes=10),
         replica_id=f"replica-{REPLICA}",
-        hostname=os.environ["AZ_BATCHAI_NODE_IP"],
+        hostname=os.environ["TRAINYARD_NODE_ADDRESS"],
     )
 
 

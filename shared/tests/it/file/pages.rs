@@ -132,12 +132,16 @@ fn every_printed_job_file_is_valid() {
                 "sh" => block.split_once("<<'YAML'\n")?.1.split("YAML\n").next(),
                 _ => None,
             });
-        for text in printed.filter(|text| text.contains("stdOutErrPathPrefix")) {
+        let is_job = |text: &&str| {
+            let has_toolkit = text.contains("command:") || text.contains("Settings:");
+            has_toolkit && !text.contains("scaleSettings") && !text.starts_with("jobs:")
+        };
+        for text in printed.filter(is_job) {
             let read = file::job_file("job.yaml", text, Format::Yaml);
             let read = read.unwrap_or_else(|error| panic!("{}: {error}\n{text}", path.display()));
             assert_eq!(read.warnings, [], "{}\n{text}", path.display());
             count += 1;
         }
     }
-    assert!(count > 12, "{count}");
+    assert!(count >= 10, "{count}");
 }

@@ -87,9 +87,13 @@ fn said(cluster: &Cluster, name: &str, stream: &str) -> String {
 
 #[test]
 fn every_job_file_on_frameworks_runs_as_it_is_printed() {
-    let page = ["docs/user/frameworks.md", "docs/user/containers.md"]
-        .map(|path| fs::read_to_string(repository(path)).unwrap())
-        .concat();
+    let page = [
+        "tests/data/frameworks/older-toolkits.txt",
+        "docs/user/frameworks.md",
+        "docs/user/containers.md",
+    ]
+    .map(|path| fs::read_to_string(repository(path)).unwrap())
+    .concat();
     // Commands for people stand between the job files.
     let blocks = blocks(&page).into_iter();
     let mut blocks = blocks.filter(|block| block.language != "sh");
@@ -109,6 +113,7 @@ fn every_job_file_on_frameworks_runs_as_it_is_printed() {
     output(make.args(["openmpi-bin", "openmpi-common", "libopenmpi3", "libpmix2"])).unwrap();
 
     let share = |name: &str, folder: &Path| format!("{name}=hostPath:{}", folder.display());
+    let scripts_path = scripts.display().to_string();
     let (logs, scripts) = (share("logs", &logs), share("scripts", &scripts));
     let bound = ["--bind-storage", &logs, "--bind-storage", &scripts];
     cluster
@@ -133,7 +138,8 @@ fn every_job_file_on_frameworks_runs_as_it_is_printed() {
         assert_eq!(printed.language, "text", "{}", job.text);
         jobs += 1;
         let name = format!("job-{jobs}");
-        let file = cluster.write(&format!("{name}.yaml"), &job.text).unwrap();
+        let text = job.text.replace("/srv/scripts", &scripts_path);
+        let file = cluster.write(&format!("{name}.yaml"), &text).unwrap();
         let rest = ["-n", &name, "-c", CLUSTER, "-f", &file];
         cluster
             .command(in_experiment(&["job", "create"], &rest))

@@ -40,6 +40,10 @@ fn start(nodes: usize) -> Cluster {
 /// Runs a command in a copy of `examples/recipes`, with the frameworks' environment activated.
 /// Returns its stdout.
 fn shell(cluster: &Cluster, command: &str) -> String {
+    shell_with("torch", cluster, command)
+}
+
+fn shell_with(environment: &str, cluster: &Cluster, command: &str) -> String {
     let project = cluster.open_folder("project").unwrap();
     for entry in fs::read_dir(repository("examples/recipes")).unwrap() {
         let entry = entry.unwrap();
@@ -47,7 +51,7 @@ fn shell(cluster: &Cluster, command: &str) -> String {
             fs::copy(entry.path(), project.join(entry.file_name())).unwrap();
         }
     }
-    let environment = repository("target/frameworks/torch");
+    let environment = repository(&format!("target/frameworks/{environment}"));
     let kind = if environment.join("conda-meta").exists() {
         "CONDA_PREFIX"
     } else {
@@ -99,6 +103,27 @@ fn the_lightning_recipe_runs_as_printed() {
 #[ignore = "needs tests/setup/frameworks"]
 fn the_ray_recipe_runs_as_printed() {
     run_recipe("Ray");
+}
+
+#[test]
+#[ignore = "needs tests/setup/frameworks"]
+fn the_jax_recipe_runs_as_printed() {
+    let (command, expected) = recipe("JAX");
+    assert_contains_lines(&shell_with("jax", &start(2), &command), &expected);
+}
+
+#[test]
+#[ignore = "needs tests/setup/frameworks"]
+fn the_inference_recipe_handles_each_batch_once() {
+    let (command, expected) = recipe("Batch inference");
+    let command = format!("{command}\necho ===; cat results/*/*");
+    let output = shell_with("jax", &start(2), &command);
+    let (printed, results) = output.split_once("===\n").unwrap();
+    assert_contains_lines(printed, &expected);
+    let mut results: Vec<&str> = results.lines().collect();
+    results.sort_unstable();
+    let expected = (0..10).map(|batch| format!("{batch} squared is {}", batch * batch));
+    assert_eq!(results, expected.collect::<Vec<_>>());
 }
 
 /// Submits a job of high priority that holds two nodes until its gate is opened.

@@ -188,7 +188,8 @@ def values(text: str) -> list[Any]:
 def problem(site: dev_site.Site, line: str, tokens: list[str]) -> str | None:
     words, _, code = line.partition(" => ")
     command = ["trainyard", "-o", "json", *words.replace("LAST", tokens[-1]).split()]
-    done = subprocess.run(command, cwd=site.directory, env=site.variables, input="", capture_output=True, text=True, timeout=120, check=False)
+    place, variables = site.directory, site.variables
+    done = subprocess.run(command, cwd=place, env=variables, input="", capture_output=True, text=True, timeout=120, check=False)
     try:
         printed = values(done.stdout)
         if words.endswith("token create"):

@@ -135,8 +135,8 @@ impl<T> Transfer<T> {
         }
     }
 
-    /// Prints the warnings, and the summary or what is missing. Returns the number of files and links
-    /// that the destination has now.
+    /// Prints the warnings, and the summary or what is missing. Returns the number of files and
+    /// links that the destination has now.
     pub(super) fn finish(&self) -> Result<usize, Error> {
         self.progress.stop();
         let mut tally = std::mem::take(&mut self.lock().0);

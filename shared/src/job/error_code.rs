@@ -33,10 +33,11 @@ macro_rules! error_codes {
 error_codes! {
     // Job results
     /// A task exited with a non-zero code. The message [quotes its
-    /// exception](docs/user/running-jobs.md#check-on-a-job), if it printed one, and so does the detail `exception`. If a [step or a
-    /// command](docs/admin/faults.md#steps-and-commands) failed first, the details `node`,
-    /// `subtask`, `step`, `rank` and `gpus` describe that task. `suspectedNode` names a node on
-    /// which jobs [kept failing](docs/reference/quarantine-rules.md). Batch AI has the same code.
+    /// exception](docs/user/running-jobs.md#check-on-a-job), if it printed one, and so does the
+    /// detail `exception`. If a [step or a command](docs/admin/faults.md#steps-and-commands) failed
+    /// first, the details `node`, `subtask`, `step`, `rank` and `gpus` describe that task.
+    /// `suspectedNode` names a node on which jobs [kept
+    /// failing](docs/reference/quarantine-rules.md). Batch AI has the same code.
     JobFailed,
     /// The job preparation exited with a non-zero code. Batch AI has the same code.
     JobPreparationFailed,

@@ -93,8 +93,8 @@ pub fn memory(text: &str) -> Result<Memory, String> {
 }
 
 /// A job that reserves CPUs or memory shares its nodes, so it needs a number of GPUs. As in Slurm,
-/// the default is none. Returns whether the job got that default, or `None` if it wants GPUs without
-/// a number.
+/// the default is none. Returns whether the job got that default, or `None` if it wants GPUs
+/// without a number.
 pub fn share_nodes(spec: &mut JobSpec, names_gpus: bool) -> Option<bool> {
     let selector = spec.node_selector.as_ref();
     let names_model = selector.is_some_and(|it| !it.gpu_models.is_empty());

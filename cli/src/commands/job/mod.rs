@@ -58,8 +58,8 @@ pub(crate) enum Command {
     Terminate(terminate::TerminateArgs),
     /// Retry failed jobs with the same settings and parameters
     Retry(change::RetryArgs),
-    /// Change what queued jobs ask for, the time limit (timeout) of running jobs, or the throttle of
-    /// a sweep
+    /// Change what queued jobs ask for, the time limit (timeout) of running jobs, or the throttle
+    /// of a sweep
     Update(Box<update::UpdateArgs>),
     /// Hold queued jobs so that they do not start
     Hold(change::HoldArgs),

@@ -88,7 +88,7 @@ async fn the_audit_trail_names_the_user_whichever_member_was_asked() {
 /// Paths of the methods that clients call to change something. Taken from the protocol, so a new
 /// method counts as a change until its name says otherwise.
 fn changing_methods() -> Vec<String> {
-    const READS: [&str; 14] = [
+    const READS: [&str; 15] = [
         // It changes something only when it finishes the job, which its service records.
         "HoldAllocation",
         "SearchJobs",
@@ -100,6 +100,7 @@ fn changing_methods() -> Vec<String> {
         "List",
         "Watch",
         "Explain",
+        "Preview",
         "StreamLogs",
         "ReadStorage",
         "ReportUsage",

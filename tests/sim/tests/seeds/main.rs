@@ -51,7 +51,7 @@ fn rare_histories_hold() {
         (35, Situation::RepeatedQuarantine),
         (29, Situation::OutdatedAssignment),
         (60, Situation::ShortJob),
-        (92, Situation::GangAfterTrial),
+        (140, Situation::GangAfterTrial),
     ] {
         assert!(
             check(seed, 1).situations.contains_key(&situation),

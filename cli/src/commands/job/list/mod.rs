@@ -62,8 +62,8 @@ pub(crate) struct ListArgs {
         hide_default_value = true
     )]
     pub(super) filter: String,
-    /// List only jobs that have not finished, or have finished since then: a duration ago (12h) or a
-    /// local time (08:30, 2026-11-01T12:00)
+    /// List only jobs that have not finished, or have finished since then: a duration ago (12h) or
+    /// a local time (08:30, 2026-11-01T12:00)
     #[arg(long, value_name = "TIME", value_parser = since::parse)]
     pub(super) since: Option<since::Since>,
     /// List only jobs that run or ran on this node

@@ -83,6 +83,9 @@ pub struct Progress {
     /// The working directory of that container's image, for a Slurm job.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub container_directory: String,
+    /// The entry point of that image.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub container_entrypoint: Vec<String>,
     /// Whose `mpirun` the job has, once it was asked.
     pub mpi: Option<String>,
     /// The `PATH` of the account's login shell, once it was asked.
@@ -380,6 +383,7 @@ pub fn begin(dir: &Path, assignment: &Assignment) -> io::Result<()> {
     }
     private_dir::create(dir)?;
     let mut stored = assignment.clone();
+    stored.registry_logins.clear();
     for volumes in [&mut stored.cluster_volumes, &mut stored.job_volumes] {
         remote_storage::in_volumes(volumes).for_each(|remote| remote.credentials = None);
     }

@@ -23,6 +23,7 @@ use tokio::process::{Child, Command};
 
 use super::image::Image;
 use super::runtime::{ContainerError, ContainerSpec, Runtime, Started, keep_reason};
+use super::{apptainer, enroot};
 use crate::isolation::container::Container;
 use crate::os::removal::remove_tree;
 use crate::os::{processes, sys};
@@ -157,12 +158,16 @@ impl Runtime {
         let dir = self.new_dir(&wanted.name).await?;
         let unpacked = self.unpack(&dir, wanted, image, said).await?;
         let wanted = &self.without_replaced(&dir, wanted).await;
-        let (command, directory) = if self.is_enroot() {
+        let (command, directory, script) = if self.is_enroot() {
             let settings = self.enroot_image_settings(&dir.0, wanted).await;
             let command = self.enroot_start(&dir.0, wanted, &settings.capabilities);
-            (command, settings.directory)
+            (command, settings.directory, enroot::ENTRYPOINT)
         } else {
-            (self.apptainer_exec(&dir.0, wanted), String::new())
+            (
+                self.apptainer_exec(&dir.0, wanted),
+                String::new(),
+                apptainer::ENTRYPOINT,
+            )
         };
         let container = self.attend(&dir, wanted, command, said).await?;
         if let Some((record, _claim)) = unpacked {
@@ -172,6 +177,7 @@ impl Runtime {
             warning: String::new(),
             container,
             directory,
+            entrypoint: ["/bin/sh", "-c", script, "sh"].map(str::to_owned).into(),
         })
     }
 

@@ -1,6 +1,7 @@
 //! Asks a registry for the digest of an image, where the runtime cannot or does not.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -9,11 +10,13 @@ use reqwest::header::{ACCEPT, AUTHORIZATION};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response, StatusCode, Url};
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tokio_rustls::rustls;
 use trainyard_runtime::daemon::outbound::{self, root_cause};
+use trainyard_runtime::registry_logins;
 use trainyard_shared::job::image::Reference;
 
-use super::login::{HUB_OF_DOCKER, Login, ROOT_LOGINS};
+use super::login::{Login, ROOT_LOGINS};
 
 /// How long a registry may take to answer if the node has a copy of the image.
 pub(super) const PROMPTLY: Duration = Duration::from_secs(10);
@@ -80,7 +83,7 @@ async fn ask_by(scheme: &str, image: &Reference, login: Option<&Login>) -> Resul
     // Registries do not count HEAD requests against their rate limits.
     let mut response = send(scheme, Method::HEAD, url.clone(), None).await?;
     if let Some(challenge) = header(&response, "www-authenticate") {
-        let mut authorization = basic(image.registry(), host, login);
+        let mut authorization = basic(image, login).await;
         // The realm of a Basic challenge can be a URL too.
         let is_bearer = challenge.to_ascii_lowercase().starts_with("bearer ");
         if let Some(realm) = parameter(challenge, "realm").filter(|_| is_bearer) {
@@ -152,33 +155,18 @@ async fn token(mut response: Response) -> Result<String, Failure> {
 }
 
 /// The job's login, or else root's, as the value of an `Authorization` header.
-fn basic(registry: &str, host: &str, login: Option<&Login>) -> Option<String> {
-    let encode = |user: &str, password: &str| STANDARD.encode(format!("{user}:{password}"));
-    let key = if registry == "docker.io" {
-        HUB_OF_DOCKER
-    } else {
-        registry
+async fn basic(image: &Reference, login: Option<&Login>) -> Option<String> {
+    let login = match login {
+        Some(login) => login.clone(),
+        None => {
+            let files = [ROOT_LOGINS[0], ROOT_LOGINS[1], NETRC].map(PathBuf::from);
+            let image = image.to_string();
+            let search = move || registry_logins::search(&files, [image]);
+            Login::from(spawn_blocking(search).await.ok()?.logins.first()?)
+        }
     };
-    let of_docker = |path: &&str| {
-        let file: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
-        Some(file["auths"][key]["auth"].as_str()?.to_owned())
-    };
-    let of_enroot = || {
-        let text = std::fs::read_to_string(NETRC).ok()?;
-        let words: Vec<&str> = text.split_whitespace().collect();
-        words.windows(6).find_map(|entry| match entry {
-            ["machine", machine, "login", user, "password", password]
-                if host.split(':').next() == Some(machine) =>
-            {
-                Some(encode(user, password))
-            }
-            _ => None,
-        })
-    };
-    let secret = (login.map(|login| encode(&login.username, &login.password)))
-        .or_else(|| ROOT_LOGINS.iter().find_map(of_docker))
-        .or_else(of_enroot);
-    secret.map(|secret| format!("Basic {secret}"))
+    let secret = STANDARD.encode(format!("{}:{}", login.username, login.password));
+    Some(format!("Basic {secret}"))
 }
 
 fn header<'r>(response: &'r Response, name: &str) -> Option<&'r str> {

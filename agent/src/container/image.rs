@@ -39,6 +39,7 @@ pub(super) struct Details {
 struct Config {
     env: Option<Vec<String>>,
     working_dir: Option<String>,
+    entrypoint: Option<Vec<String>>,
 }
 
 impl Details {
@@ -54,6 +55,11 @@ impl Details {
     pub(super) fn working_directory(&self) -> String {
         let directory = self.config.as_ref().and_then(|it| it.working_dir.clone());
         directory.unwrap_or_default()
+    }
+
+    pub(super) fn entrypoint(&self) -> Vec<String> {
+        let words = self.config.as_ref().and_then(|it| it.entrypoint.clone());
+        words.unwrap_or_default()
     }
 
     pub(super) fn tags(&self) -> &[String] {

@@ -13,11 +13,12 @@ use base64::engine::general_purpose::STANDARD;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::process::Command;
-use trainyard_proto::v1::ImageSourceRegistry;
+use trainyard_proto::v1::{ImageSourceRegistry, RegistryLogin};
+use trainyard_runtime::registry_logins::HUB_OF_DOCKER;
 use trainyard_shared::job::image::qualified;
 
-/// What docker calls Docker Hub in its file.
-pub(super) const HUB_OF_DOCKER: &str = "https://index.docker.io/v1/";
+use super::ContainerSpec;
+
 /// Where root's logins at registries are, for apptainer.
 pub(super) const ROOT_LOGINS: [&str; 2] = [
     "/root/.apptainer/docker-config.json",
@@ -40,6 +41,29 @@ impl std::fmt::Debug for Login {
             .field("server", &self.server)
             .field("username", &self.username)
             .finish_non_exhaustive()
+    }
+}
+
+impl From<&RegistryLogin> for Login {
+    fn from(login: &RegistryLogin) -> Self {
+        Self {
+            server: login.registry.clone(),
+            username: login.username.clone(),
+            password: login.password.clone(),
+        }
+    }
+}
+
+impl ContainerSpec {
+    /// The same container with its user's own login for the image's registry, unless the job names
+    /// credentials itself.
+    pub(super) fn with_own_login(&self) -> Option<Self> {
+        let mut own = self.access.own_logins.iter();
+        let login = own.find(|it| self.login.is_none() && it.server == server(&self.image))?;
+        Some(Self {
+            login: Some(login.clone()),
+            ..self.clone()
+        })
     }
 }
 

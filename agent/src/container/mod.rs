@@ -57,6 +57,7 @@ pub use extras::Extras;
 pub use image::Image;
 pub use login::Login;
 pub use registries::ImageAccess;
+pub(crate) use registries::{NO_RUNTIME, refusal};
 pub use runtime::{AllowedGpus, CacheSpec, ContainerError, ContainerSpec, Runtime, Started};
 pub(crate) use start::Starter;
 pub(crate) use versions::Unavailable;

@@ -60,6 +60,31 @@ impl Runtime {
         patience: Patience,
         said: &mut impl FnMut(&str),
     ) -> Result<Image, PullError> {
+        let pulled = self.pull_once(wanted, source, copy, patience, said).await;
+        // An expired login would make the registry refuse even a public image.
+        let (Err(PullError::NoAnswer(why)), Some(own)) = (&pulled, wanted.with_own_login()) else {
+            return pulled;
+        };
+        if why.0 == digest::too_late() {
+            return pulled;
+        }
+        said("trying again with the user's own login");
+        match Box::pin(self.pull_once(&own, source, copy, patience, said)).await {
+            Err(PullError::NoAnswer(why)) => Err(PullError::NoAnswer(ContainerError(format!(
+                "{why}; your registry login did not help: check the image's name, or log in again and submit a new job"
+            )))),
+            pulled => pulled,
+        }
+    }
+
+    async fn pull_once(
+        &self,
+        wanted: &ContainerSpec,
+        source: &str,
+        copy: Option<&Image>,
+        patience: Patience,
+        said: &mut impl FnMut(&str),
+    ) -> Result<Image, PullError> {
         let name = &wanted.image;
         let is_allowed = registries::check(wanted.access.registries.as_deref(), name);
         is_allowed.map_err(ContainerError)?;
@@ -194,6 +219,7 @@ impl Runtime {
             None => Err("it is in no registry".to_owned()),
         };
         let named = reference(source).and_then(|it| it.digest().map(str::to_owned));
+        let is_known = digest.is_ok();
         let exact = match (digest, named) {
             (Err(why), _) if patience == Patience::Prompt => {
                 return Err(PullError::NoAnswer(ContainerError(why)));
@@ -206,7 +232,12 @@ impl Runtime {
         if self.file_id(&exact).as_ref() != Some(&exact) || !self.may_use(wanted, &exact) {
             let got = self.download_file(wanted, &exact, said).await;
             self.remove(&wanted.name).await?;
-            got?;
+            match got {
+                Err(error) if !is_known && !error.lacks_space() => {
+                    return Err(PullError::NoAnswer(error));
+                }
+                got => got?,
+            }
         }
         if exact != source {
             self.tag(&exact, source).await?;

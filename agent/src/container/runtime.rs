@@ -131,6 +131,9 @@ pub struct Started {
     pub container: Container,
     /// The image's working directory. Empty if it has none.
     pub directory: String,
+    /// The words that make the image's entry point run a command that follows them.
+    #[serde(default)]
+    pub entrypoint: Vec<String>,
     /// Why the image may not be the version that the user expects. Usually empty.
     #[serde(default)]
     pub warning: String,

@@ -100,6 +100,7 @@ impl Starter {
             Started {
                 container: self.run_and_attach(wanted, image, said).await?,
                 directory: image.details.working_directory(),
+                entrypoint: image.details.entrypoint(),
                 warning: String::new(),
             }
         } else {

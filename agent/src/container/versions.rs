@@ -16,18 +16,20 @@ use trainyard_shared::job::image::Reference;
 use trainyard_shared::job::image_version::label;
 use trainyard_shared::text::shorten::cut;
 
-use super::claims;
 use super::housekeeping::Room;
 use super::image::{Image, reference, repository};
 use super::pull::{Patience, PullError};
 use super::registries;
 use super::runtime::{ContainerError, ContainerSpec, Runtime};
+use super::{claims, digest};
 
 /// How many answers of registries the agent remembers.
 const ANSWERS_MAX: usize = 512;
 /// For how long an image with a local name counts as built on this node after Docker Hub did not
 /// know it. Without this, every job on a site without internet access would wait for Docker Hub.
 const BUILT_HERE_FOR: Duration = Duration::from_secs(600);
+/// How long a registry may take to confirm a tag. After that podman asks, which may know a mirror.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 /// Bytes of a runtime's error that a warning quotes.
 const REASON_MAX: usize = 300;
 
@@ -123,7 +125,7 @@ impl Runtime {
             let pulled = self
                 .pull(wanted, name, None, Patience::Unlimited, said)
                 .await;
-            let image = pulled.map_err(|error| explain(error.into(), is_withheld))?;
+            let image = pulled.map_err(|error| explain(error, wanted, is_withheld))?;
             return Ok(self.remember(wanted, asked, current(image)));
         };
         if !self.may_be_outdated(wanted, &copy) {
@@ -169,6 +171,10 @@ impl Runtime {
                 return Ok((Instant::now(), copy));
             }
         }
+        if let Some(digest) = self.confirm_tag(wanted, &copy).await {
+            copy.version.digest = digest;
+            return Ok((asked, current(copy)));
+        }
         match self
             .pull(wanted, name, Some(&copy), Patience::Prompt, said)
             .await
@@ -188,6 +194,28 @@ impl Runtime {
                 Ok((Instant::now(), self.without_foreign_digest(copy)))
             }
         }
+    }
+
+    /// The digest of the tag, if the node's copy has it. podman's pull would tell that too, but by
+    /// a request that Docker Hub counts against the site's rate limit.
+    async fn confirm_tag(&self, wanted: &ContainerSpec, copy: &Image) -> Option<String> {
+        let name = &wanted.image;
+        let is_wanted = self.name() == "podman" && self.was_pulled(name, &copy.version.id);
+        let image = reference(name).filter(|_| is_wanted)?;
+        let asking = async {
+            match (
+                digest::ask(&image, wanted.login.as_ref()).await,
+                wanted.with_own_login(),
+            ) {
+                (Err(_), Some(own)) => digest::ask(&image, own.login.as_ref()).await,
+                (answer, _) => answer,
+            }
+        };
+        let digest = tokio::time::timeout(CONFIRM_WITHIN, asking)
+            .await
+            .ok()?
+            .ok()?;
+        (copy.details.digests_for(name).contains(&&*digest)).then_some(digest)
     }
 
     /// Gives an image that was built here and pushed the digest by which other nodes can pull it.
@@ -329,7 +357,8 @@ impl Runtime {
 
     fn asker(&self, wanted: &ContainerSpec) -> Asker {
         let (image, workspace) = (wanted.image.clone(), wanted.access.workspace.clone());
-        (self.state.clone(), image, workspace, wanted.login.is_some())
+        let has_login = wanted.login.is_some() || wanted.with_own_login().is_some();
+        (self.state.clone(), image, workspace, has_login)
     }
 
     fn remember(&self, wanted: &ContainerSpec, valid: Instant, image: Image) -> Image {
@@ -376,13 +405,23 @@ fn current(mut image: Image) -> Image {
     image
 }
 
-fn explain(error: ContainerError, is_withheld: bool) -> ContainerError {
-    if !is_withheld {
-        return error;
+/// Tells a job without a login how to give one.
+fn explain(error: PullError, wanted: &ContainerSpec, is_withheld: bool) -> ContainerError {
+    let may_be_refused = matches!(error, PullError::NoAnswer(_));
+    let ContainerError(mut text) = error.into();
+    if is_withheld {
+        text += "; the node's copy was pulled with the password of another workspace, so this job needs its own login";
     }
-    ContainerError(format!(
-        "{error}; the node's copy was pulled with the password of another workspace, so this job needs its own registry password"
-    ))
+    if let Some(image) = reference(&wanted.image).filter(|_| may_be_refused)
+        && wanted.login.is_none()
+        && wanted.with_own_login().is_none()
+    {
+        text += &format!(
+            "; if the image is private, log in to {} with docker or podman where you submit, and submit a new job",
+            image.registry()
+        );
+    }
+    ContainerError(text)
 }
 
 #[cfg(test)]

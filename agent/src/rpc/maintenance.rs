@@ -1,5 +1,5 @@
-//! `NodeMaintenanceService`: reboots, GPU resets and the removal of unused images and of
-//! deleted jobs' files, for the schedulers only.
+//! `NodeMaintenanceService`: reboots, GPU resets, checks of images, and the removal of unused
+//! images and of deleted jobs' files, for the schedulers only.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -9,12 +9,13 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use trainyard_grpc::node_maintenance_service_server::NodeMaintenanceService;
 use trainyard_proto::v1::{
-    PlanRebootHereRequest, PlanRebootHereResponse, RebootHereRequest, RebootHereResponse,
-    RemoveImagesHereRequest, RemoveImagesHereResponse, RemoveJobFilesHereRequest,
-    RemoveJobFilesHereResponse, RepairHereRequest, RepairHereResponse,
+    CheckImageHereRequest, CheckImageHereResponse, PlanRebootHereRequest, PlanRebootHereResponse,
+    RebootHereRequest, RebootHereResponse, RemoveImagesHereRequest, RemoveImagesHereResponse,
+    RemoveJobFilesHereRequest, RemoveJobFilesHereResponse, RepairHereRequest, RepairHereResponse,
 };
 
 use crate::config::Config;
+use crate::container;
 use crate::node::host::Host;
 use crate::node::reboot::Reboots;
 use crate::node::repair::Repairs;
@@ -90,6 +91,17 @@ impl NodeMaintenanceService for Maintenance {
         let response =
             response.ok_or_else(|| Status::unavailable("the GPU driver has not responded yet"))?;
         Ok(Response::new(response))
+    }
+
+    async fn check_image_here(
+        &self,
+        request: Request<CheckImageHereRequest>,
+    ) -> Result<Response<CheckImageHereResponse>, Status> {
+        admit_member(&request, &self.cluster_id, SERVICE)?;
+        let (runtime, allowed) = (&self.host.containers, &self.host.allowed_registries);
+        let refusal = container::refusal(runtime.as_ref(), allowed.as_deref(), request.get_ref());
+        let refusal = refusal.await.unwrap_or_default();
+        Ok(Response::new(CheckImageHereResponse { refusal }))
     }
 
     async fn remove_job_files_here(

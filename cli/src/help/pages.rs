@@ -40,7 +40,10 @@ const JOB_OPTIONS: &[Group] = &[
         "Storage",
         "mount output-storage no-output-storage context-storage unpack-on logs",
     ),
-    ("Credentials", "credential registry-password-file"),
+    (
+        "Credentials",
+        "credential no-registry-login registry-password-file",
+    ),
     (
         "Mounts as in Azure Batch AI",
         "nfs nfs-mount-path afs-name afs-mount-path bfs-name bfs-mount-path storage-account-name",

@@ -135,10 +135,10 @@ RUNS: list[tuple[str, Any, dict[str, Any]]] = [
     ("--param A=1,2 --max-failures 2 --cancel-running true", "true", {"params": {"A": [1, 2]}, "max_failures": 2, "cancel_running": True}),
     ("--param A=0:1 --samples 3 --seed 7 true", "true", {"params": {"A": "0:1"}, "samples": 3, "seed": 7}),
 ]
-NOT_IN_A_JOB_OF_RUN = {"name", "workspace", "experiment", "cluster", "registry_password_file"}
+NOT_IN_A_JOB_OF_RUN = {"name", "workspace", "experiment", "cluster", "registry_password_file", "registry_login"}
 FLAGS_WITHOUT_ARGUMENT = {
     *("help", "config", "server", "tls-dir", "timeout", "output", "verbose", "name", "workspace", "experiment", "cluster"),
-    *("detach", "dry-run", "interactive", "tty", "no-venv", "registry-password-file"),
+    *("detach", "dry-run", "interactive", "tty", "no-venv", "registry-password-file", "no-registry-login"),
     *("nfs", "nfs-mount-path", "afs-name", "afs-mount-path", "bfs-name", "bfs-mount-path"),
 }
 YAML = """$schema: any

@@ -2,17 +2,19 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use trainyard_proto::v1::{StepContainer, StepMount};
+use trainyard_proto::v1::{RegistryLogin, StepContainer, StepMount};
+use trainyard_runtime::registry_logins;
 use trainyard_shared::validate;
 
 use crate::error::Error;
 use crate::getopt::{Command, Given, Opt, Parsed};
+use crate::job::JobOptions;
 use crate::output;
 
 #[rustfmt::skip]
 pub(crate) const OPTIONS: &[Opt] = &[
-    // The node pulls `[docker://][USER@][REGISTRY#]IMAGE[:TAG]` with its own login, whatever `USER`
-    // is. Bindings apply to the form `REGISTRY/IMAGE:TAG`. The job's user must be able to read a
+    // The node pulls `[docker://][USER@][REGISTRY#]IMAGE[:TAG]` and ignores `USER`.
+    // Bindings apply to the form `REGISTRY/IMAGE:TAG`. The job's user must be able to read a
     // file. A `.sif` file needs apptainer, and a squashfs file needs enroot; on other nodes, bind
     // its absolute path to an image.
     Opt::value("container-image", "[REGISTRY#]IMAGE").works("Run in a container of this image or image file"),
@@ -27,17 +29,19 @@ pub(crate) const OPTIONS: &[Opt] = &[
     Opt::value("container-env", "NAME,...").works("Environment variables that take precedence over the image's"),
     Opt::flag("container-mount-home").works("Mount the home directory (default)"),
     Opt::flag("no-container-mount-home").works("Do not mount the home directory"),
+    // The entry point runs for each task and for a script, and gets the command as its arguments.
+    Opt::flag("container-entrypoint").works("Run the command by the image's entry point"),
+    Opt::flag("no-container-entrypoint").works("Do not run the entry point (default)"),
+    // A Trainyard extension.
+    Opt::flag("no-registry-login").works("Do not send your login for the image's registry"),
     // The job's user can always add and replace files in the container.
     Opt::flag("container-writable").no_effect(),
     // This is always the case.
     Opt::flag("no-container-remap-root").no_effect(),
-    // This is always the case.
-    Opt::flag("no-container-entrypoint").no_effect(),
-    // The entry point does not run.
+    // The entry point's output is always that of the task.
     Opt::flag("container-entrypoint-log").no_effect(),
     Opt::flag("container-remap-root").warns("tasks run as the job's user, who can read and replace all files of the image, but does not have user ID 0"),
     Opt::flag("container-readonly").warns("the container is writable, and changes to it are discarded with it"),
-    Opt::flag("container-entrypoint").refused("put the image's entry point in front of the command"),
     Opt::value("container-save", "PATH").refused("build the image with podman, docker or enroot"),
     Opt::value("container-unshare", "NAMESPACES").refused("containers use the host's network and host name"),
 ];
@@ -82,6 +86,21 @@ pub(crate) fn from_layers(layers: &[&Parsed]) -> Result<Option<StepContainer>, E
     Ok(container)
 }
 
+/// The user's logins for the images of these containers, unless the options forbid that. Says which
+/// they are.
+pub(crate) fn logins<'c>(
+    containers: impl IntoIterator<Item = &'c StepContainer>,
+    options: &JobOptions,
+) -> Vec<RegistryLogin> {
+    let wanted = containers
+        .into_iter()
+        .filter(|_| !options.no_registry_login);
+    let found = registry_logins::of_user(wanted.map(|container| &container.image));
+    found.warnings.into_iter().for_each(output::warn);
+    (found.remarks.into_iter().filter(|_| !options.quiet)).for_each(output::note);
+    found.logins
+}
+
 /// Lists add up within a layer, and replace those of earlier layers.
 fn parse(layers: &[&Parsed], directory: &Path) -> Result<Option<StepContainer>, Error> {
     let mut container = StepContainer::default();
@@ -123,6 +142,8 @@ fn apply(given: &Given, directory: &Path, container: &mut StepContainer) -> Resu
         "container-workdir" => given.text()?.clone_into(&mut container.working_directory),
         "container-mount-home" => container.mount_home = Some(true),
         "no-container-mount-home" => container.mount_home = Some(false),
+        "container-entrypoint" => container.entrypoint = true,
+        "no-container-entrypoint" => container.entrypoint = false,
         "container-mounts" => {
             let mounts = given.parse(|text| {
                 let items = text
@@ -154,7 +175,7 @@ fn image(text: &str, directory: &Path) -> Result<String, String> {
         return absolute(text, directory);
     }
     let text = text.strip_prefix("docker://").unwrap_or(text);
-    // The node's login for the registry has the user name.
+    // The login for the registry has the user name.
     let text = match text.split_once('@') {
         Some((user, rest)) if !user.contains(['#', '/']) && !rest.starts_with("sha256:") => rest,
         _ => text,

@@ -81,8 +81,8 @@ pub(crate) async fn run(args: Vec<OsString>) -> Result<u8, Error> {
             container,
             ..SlurmSettings::default()
         },
-        test_only: false,
         others,
+        ..Payload::default()
     };
     let is_detached = parsed.has("no-shell");
     if is_detached {

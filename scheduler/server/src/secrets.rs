@@ -18,8 +18,8 @@ use tonic::Status;
 use trainyard_core::{State, sealed_parts};
 use trainyard_proto::v1::{
     Desired, EnvironmentVariable, EnvironmentVariableWithSecretValue, JobSpec, NodeSetup,
-    PrivateRegistryCredentials, RemoteStorage, RemoteVolume, SharedDirectory, SlurmSettings,
-    StorageCredentials,
+    PrivateRegistryCredentials, RegistryLogin, RemoteStorage, RemoteVolume, SharedDirectory,
+    SlurmSettings, StorageCredentials,
 };
 use trainyard_runtime::tls::{self, TlsError};
 use trainyard_shared::job::encrypted_variables::{self, is_encrypted};
@@ -120,6 +120,12 @@ impl Keyring {
             .ok_or_else(|| wrong(format!("contains no {TAG}")))
     }
 
+    /// Whether it can seal.
+    #[must_use]
+    pub fn has_key(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Derives keys for another purpose. They are equal on all schedulers and reveal nothing about
     /// these keys.
     pub fn derive(&self, purpose: &str) -> Vec<[u8; KEY_LEN]> {
@@ -133,12 +139,13 @@ impl Keyring {
     /// Seals values. Nothing for none.
     pub fn seal(&self, values: &SecretValues) -> Option<Vec<u8>> {
         let seal = |values: &SecretValues| self.seal_for("", values.encode_to_vec());
-        if values.encrypted_variables.is_empty() {
+        if values.encrypted_variables.is_empty() && values.registry_logins.is_empty() {
             return seal(values);
         }
         let mut others = values.clone();
         let variables = SecretValues {
             encrypted_variables: std::mem::take(&mut others.encrypted_variables),
+            registry_logins: std::mem::take(&mut others.registry_logins),
             ..SecretValues::default()
         };
         let has_others = others != SecretValues::default();
@@ -245,6 +252,9 @@ impl Keyring {
             let needs_script = state.needs_script(assignment);
             if let Some(spec) = &mut assignment.spec {
                 let sealed = state.sealed_secrets(&assignment.job);
+                if !assignment.image.is_empty() {
+                    assignment.registry_logins = self.logins_in(sealed).unwrap_or_default();
+                }
                 // An allocation may have nothing to seal.
                 let is_allocation = spec.slurm_settings.iter().any(|it| it.allocation);
                 let is_wanted = needs_script && (sealed.is_some() || !is_allocation);
@@ -291,6 +301,12 @@ impl Keyring {
             remote.credentials = self.credentials_of(remote, state);
         }
         directory
+    }
+
+    /// Does not decrypt the job's script, which can be large.
+    fn logins_in(&self, sealed: Option<&[u8]>) -> Option<Vec<RegistryLogin>> {
+        let (_, kept) = sealed_parts::split(sealed?)?;
+        Some(self.open(kept).ok()?.registry_logins)
     }
 
     fn credentials_of(&self, remote: &RemoteVolume, state: &State) -> Option<StorageCredentials> {
@@ -438,6 +454,7 @@ fn exchange(resource: &mut impl HasSecrets, values: SecretValues) -> SecretValue
         script,
         environment,
         encrypted_variables: Vec::new(),
+        registry_logins: Vec::new(),
         variables: variables
             .iter_mut()
             .map(|variable| replace(&mut variable.value, new.next().unwrap_or_default()))

@@ -18,6 +18,7 @@ pub mod copy;
 pub mod daemon;
 pub mod private_dir;
 pub mod proc;
+pub mod registry_logins;
 pub mod rpc;
 pub mod text_file;
 pub mod tls;

@@ -134,6 +134,22 @@ pub fn spec_with_clusters(list: &str) -> JobSpec {
     spec
 }
 
+/// The image of the job's own container, as the job names it.
+#[must_use]
+pub fn image_of(spec: &JobSpec) -> Option<&str> {
+    let of_script = spec.slurm_settings.iter().flat_map(|it| &it.container);
+    let sources = (spec.container_settings.iter()).flat_map(|it| &it.image_source_registry);
+    let images = sources.map(|it| it.image.as_str());
+    (images.chain(of_script.map(|it| it.image.as_str()))).find(|image| !image.is_empty())
+}
+
+/// Whether the job's script is run by the entry point of its image.
+#[must_use]
+pub fn has_entrypoint(spec: &JobSpec) -> bool {
+    let mut of_script = spec.slurm_settings.iter().flat_map(|it| &it.container);
+    of_script.any(|container| container.entrypoint)
+}
+
 /// Whether the job fails instead of being requeued. An allocation does, because its client does not
 /// wait for another attempt.
 #[must_use]

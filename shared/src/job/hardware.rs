@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use trainyard_proto::v1::{Gpu, JobSpec, Node, WithheldGpu};
 
+use super::accessors::has_entrypoint;
 use super::gpu_sharing::{WantedGpus, divided};
 use crate::names::host_list::{number, range};
 use crate::names::last_segment;
@@ -25,6 +26,7 @@ type AgentRule = (u32, fn(&JobSpec) -> bool);
 /// Test only fields of that level: a site that is held below it stores no agent's level.
 const AGENT_RULES: &[AgentRule] = &[(22, |spec| {
     (spec.set_member.iter()).any(|member| member.ready_within.is_some())
+        || has_entrypoint(spec)
         || spec
             .context
             .iter()

@@ -14,8 +14,8 @@ use crate::attempt::interrupt::{Step, interruptible, took};
 use crate::attempt::problem::Problem;
 use crate::container::steps::{self, JobPaths, Setup, StepContainers};
 use crate::container::{
-    CacheSpec, ContainerError, ContainerSpec, ImageAccess, Login, Runtime, Started, Starter,
-    extras, working_directory,
+    CacheSpec, ContainerError, ContainerSpec, ImageAccess, Login, NO_RUNTIME, Runtime, Started,
+    Starter, extras, working_directory,
 };
 use crate::isolation::container::Container;
 use crate::isolation::container::account::Account;
@@ -96,6 +96,7 @@ impl Runner {
         self.log
             .line(&format!("container of {image} started in {took}"));
         self.progress.container_directory = started.directory;
+        self.progress.container_entrypoint = started.entrypoint;
         Ok(started.container)
     }
 
@@ -128,9 +129,7 @@ impl Runner {
         &self,
         layout: &Layout,
     ) -> Result<(Starter, ContainerSpec), &'static str> {
-        let runtime = self.host.containers.clone().ok_or(
-            "this node has no container runtime; install podman, docker, apptainer or enroot, or bind the image to the host",
-        )?;
+        let runtime = self.host.containers.clone().ok_or(NO_RUNTIME)?;
         let tools = self.host.facts.tools.clone();
         let tools = tools.ok_or("the agent has no tools directory")?;
         let spec = self.assignment.spec.as_ref();
@@ -175,6 +174,7 @@ impl Runner {
                 sweep: array.map_or(&self.assignment.uid, |it| &it.uid).clone(),
                 is_local_name: false,
                 registries: self.host.allowed_registries.clone(),
+                own_logins: Vec::from_iter(self.assignment.registry_logins.iter().map(Login::from)),
             },
             image: String::new(),
             user: layout.user.credentials.clone(),
@@ -250,6 +250,7 @@ impl Runner {
                     Some(Started {
                         container,
                         directory,
+                        entrypoint: self.progress.container_entrypoint.clone(),
                         warning: self.progress.status.image.warning.clone(),
                     }),
                 ))

@@ -220,6 +220,7 @@ impl Part {
         let start = request.start.as_ref();
         let terminal = start.and_then(|start| start.terminal);
         let container = start.and_then(|start| start.container.clone());
+        let login = start.and_then(|start| start.registry_login.as_ref().map(Into::into));
         let cancelled = || {
             Refusal(
                 Ending::Cancelled,
@@ -229,7 +230,7 @@ impl Part {
         let inside = tokio::select! {
             biased;
             () = until(&self.state, State::is_cancelled) => return Err(cancelled()),
-            inside = context.containers.enter(container.as_ref()) => inside,
+            inside = context.containers.enter(container.as_ref(), login) => inside,
         };
         let inside = inside.map_err(|message| Refusal(Ending::NotStarted, message))?;
         let stopping = Refusal::stopping;

@@ -70,6 +70,8 @@ pub(crate) struct Inside {
     pub(super) image: Environment,
     /// The working directory of the image, or empty.
     pub(super) directory: String,
+    /// See [`crate::container::Started::entrypoint`].
+    pub(super) entrypoint: Vec<String>,
     /// See [`crate::container::Started::warning`].
     pub(super) warning: String,
     pub(super) wanted: StepContainer,
@@ -101,6 +103,10 @@ impl Inside {
             .extend(super::pytorch::variables(&self.image, &caller));
         if self.is_inherited && caller.get(MARKER).is_some_and(|it| it == "job") {
             return;
+        }
+        if let Some(task) = spec.slurm.as_mut().filter(|_| self.wanted.entrypoint) {
+            let words = self.entrypoint.iter().map(|word| word.clone().into_bytes());
+            task.argv.splice(..0, words);
         }
         let mut directories = [directory.as_str(), &self.directory].into_iter();
         let directory = directories.find(|it| !it.is_empty()).unwrap_or("/");

@@ -27,7 +27,7 @@ use trainyard_runtime::daemon::spawn;
 use trainyard_shared::job::image::{names_registry, qualified};
 use trainyard_shared::validate;
 
-use super::{ContainerError, ContainerSpec, Runtime, Started, Starter};
+use super::{ContainerError, ContainerSpec, Login, Runtime, Started, Starter};
 use crate::files::execution_log::ExecutionLog;
 use crate::isolation::container::Container;
 use crate::os::file::{load_json, replace_json};
@@ -68,6 +68,13 @@ struct Record {
     /// Source, target and whether it is read-only, for the latest step with mounts.
     mounts: Vec<(String, String, bool)>,
     started: Option<Started>,
+}
+
+enum Origin {
+    /// It was started before the agent restarted.
+    Adopted,
+    /// It has yet to be started, with the step's registry login.
+    New(Option<Login>),
 }
 
 /// `None` while the container starts.
@@ -116,7 +123,7 @@ impl StepContainers {
             state.next = state.next.max(number + 1);
             if let Some(record) = load_json(&shared.file(number, "json")) {
                 let users = load_json(&shared.file(number, "tasks")).unwrap_or_default();
-                shared.add(&mut state, number, record, users, false);
+                shared.add(&mut state, number, record, users, Origin::Adopted);
             }
         }
         drop(state);
@@ -138,6 +145,7 @@ impl StepContainers {
     pub(crate) async fn enter(
         &self,
         wanted: Option<&StepContainer>,
+        login: Option<Login>,
     ) -> Result<Option<Inside>, String> {
         let Some(wanted) = wanted else {
             let inherit = |inside| Inside {
@@ -156,7 +164,9 @@ impl StepContainers {
                 violation.field, violation.message
             ));
         }
-        Box::pin(shared.enter(wanted.clone())).await.map(Some)
+        Box::pin(shared.enter(wanted.clone(), login))
+            .await
+            .map(Some)
     }
 
     /// Returns when a container has exited under its tasks.
@@ -243,6 +253,7 @@ impl Shared {
             container: started.map(|it| it.container),
             image: image.map_err(|error| format!("the container has exited: {error}"))?,
             directory: started.map(|it| it.directory.clone()).unwrap_or_default(),
+            entrypoint: started.map(|it| it.entrypoint.clone()).unwrap_or_default(),
             warning: started.map(|it| it.warning.clone()).unwrap_or_default(),
             wanted,
             is_inherited: false,
@@ -251,7 +262,11 @@ impl Shared {
         })
     }
 
-    async fn enter(self: &Arc<Self>, mut wanted: StepContainer) -> Result<Inside, String> {
+    async fn enter(
+        self: &Arc<Self>,
+        mut wanted: StepContainer,
+        login: Option<Login>,
+    ) -> Result<Inside, String> {
         if let Some((job, started)) = &self.setup.job
             && !job.name.is_empty()
             && job.name == wanted.name
@@ -270,7 +285,7 @@ impl Shared {
         if bound.is_none() {
             starter.runtime.check_file(&wanted.image)?;
         }
-        let (number, mut outcome, users) = self.find_or_start(&mut wanted)?;
+        let (number, mut outcome, users) = self.find_or_start(&mut wanted, login)?;
         let outcome = outcome.wait_for(Option::is_some).await.ok();
         let started = outcome
             .and_then(|it| it.clone())
@@ -285,6 +300,7 @@ impl Shared {
     fn find_or_start(
         self: &Arc<Self>,
         wanted: &mut StepContainer,
+        login: Option<Login>,
     ) -> Result<(u64, Outcome, Users), String> {
         let mut state = self.state.lock();
         let is_same = |it: &Record| {
@@ -297,7 +313,7 @@ impl Shared {
         let number = match found {
             _ if state.is_closed => return Err("the job is stopping".to_owned()),
             Some((number, _)) => *number,
-            None => self.create(&mut state, wanted)?,
+            None => self.create(&mut state, wanted, login)?,
         };
         let entry = state
             .entries
@@ -323,7 +339,12 @@ impl Shared {
         Ok((number, entry.outcome.clone(), Arc::clone(&entry.users)))
     }
 
-    fn create(self: &Arc<Self>, state: &mut State, wanted: &StepContainer) -> Result<u64, String> {
+    fn create(
+        self: &Arc<Self>,
+        state: &mut State,
+        wanted: &StepContainer,
+        login: Option<Login>,
+    ) -> Result<u64, String> {
         if wanted.image.is_empty() {
             return Err(format!(
                 "this node has no container named {}; add --container-image",
@@ -346,7 +367,7 @@ impl Shared {
         fs::create_dir_all(self.setup.state_dir.join(RECORDS))
             .and_then(|()| replace_json(&self.file(number, "json"), &record))
             .map_err(|error| format!("cannot record the container: {error}"))?;
-        self.add(state, number, record, Vec::new(), true);
+        self.add(state, number, record, Vec::new(), Origin::New(login));
         Ok(number)
     }
 
@@ -356,8 +377,9 @@ impl Shared {
         number: u64,
         record: Record,
         users: Vec<PathBuf>,
-        is_new: bool,
+        origin: Origin,
     ) {
+        let is_new = matches!(origin, Origin::New(_));
         let adopted = record
             .started
             .clone()
@@ -366,8 +388,8 @@ impl Shared {
         let (shared, image) = (Arc::clone(self), record.image.clone());
         while state.tasks.try_join_next().is_some() {}
         state.tasks.spawn(spawn::boxed(async move {
-            if is_new {
-                let outcome = shared.start(number, &image).await;
+            if let Origin::New(login) = origin {
+                let outcome = shared.start(number, &image, login).await;
                 sender.send_replace(Some(outcome));
             }
             shared.remove_when_unused(number).await;
@@ -381,7 +403,12 @@ impl Shared {
         state.entries.insert(number, entry);
     }
 
-    async fn start(&self, number: u64, image: &str) -> Result<Started, String> {
+    async fn start(
+        &self,
+        number: u64,
+        image: &str,
+        login: Option<Login>,
+    ) -> Result<Started, String> {
         let (starter, template) = self.setup.template.as_ref().map_err(String::clone)?;
         let named = match self.binding(image) {
             Some(image_binding::Target::OtherImage(other)) => other,
@@ -394,6 +421,7 @@ impl Shared {
             ..template.clone()
         };
         wanted.access.is_local_name = !names_registry(named);
+        wanted.access.own_logins.splice(..0, login);
         let (since, (directory, name)) = (Instant::now(), &self.setup.log);
         let mut log = ExecutionLog::open(directory, name.clone());
         let mut said = |line: &str| log.line(line);

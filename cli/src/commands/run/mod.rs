@@ -73,6 +73,8 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Result<u8, Error> 
             .send(spec, &secret_files, Some((&api, &workspace)))
             .await?,
     );
+    let wanted = &mut plan.wanted;
+    wanted.registry_logins = (args.job).registry_logins([&wanted.spec], wanted.sweep.as_ref());
     submit::submit(context, api, args, &experiment, plan).await
 }
 
@@ -109,6 +111,7 @@ fn plan(args: &RunArgs) -> Result<(Plan, WorkingDir), Error> {
         spec,
         sweep,
         with_dependents,
+        registry_logins: Vec::new(),
     };
     let wrong = wanted.violations();
     if !wrong.is_empty() {

@@ -77,6 +77,7 @@ class CommonOptions(TypedDict, total=False):
     env_file: PathLike | Sequence[PathLike] | None
     secrets: Secrets | None
     registry_password_file: PathLike | None
+    registry_login: bool | None
     venv: PathLike | bool | None
     mounts: Mapping[str, PathLike] | Names | None
     context: PathLike | None

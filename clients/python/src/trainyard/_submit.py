@@ -17,6 +17,7 @@ from ._job_file import NO_SWEEP, SWEEP, Spec, read_job_file
 from ._messages import warn, word
 from ._operations import MAX_PAGE, current_members, each_job, newest_of_each_place, place_of
 from ._options import SWEEP_KEYS, JobOptions, RunOptions, apply, given, spelled_out, sweep_of
+from ._registry import registry_logins
 from ._scope import Scope
 from ._steps import Steps
 from .v1 import job_pb2, job_set_pb2, services_pb2
@@ -86,7 +87,10 @@ def create_set(
             error.args = (f"jobs[{index}]: {error}",)
             raise
     with_dependents = options.get("with_dependents")
-    answer = yield job_set_pb2.CreateJobSetRequest(parent=experiment, job_id=name, jobs=jobs, with_dependents=with_dependents)
+    logins = registry_logins([entry.spec for entry in jobs], None, options)
+    answer = yield job_set_pb2.CreateJobSetRequest(
+        parent=experiment, job_id=name, jobs=jobs, with_dependents=with_dependents, registry_logins=logins
+    )
     created = yield from members(answer.set, answer.uid)
     report(created, answer.warnings, [entry.spec for entry in jobs])
     return created
@@ -143,6 +147,7 @@ def submit(plan: Plan, options: Mapping[str, Any]) -> Steps[Created]:
     """Creates the job or the array."""
     job, name = job_pb2.Job(spec=plan.spec), f"{plan.experiment}/jobs/{plan.name}"
     common: dict[str, Any] = {"parent": plan.experiment, "job_id": plan.name, "job": job, "with_dependents": options.get("with_dependents")}
+    common["registry_logins"] = registry_logins([plan.spec], plan.sweep, options)
     if plan.sweep is None:
         answer = yield services_pb2.CreateJobRequest(**common)
         created = Created(answer.name, "", [answer])

@@ -28,7 +28,7 @@ pub(crate) use table::{FILE_OPTIONS, OPTIONS};
 use crate::error::Error;
 use crate::partitions::Target;
 use crate::site::Site;
-use crate::{jobs, output};
+use crate::{container, jobs, output};
 use new_job::NewJob;
 
 /// The experiment of these jobs in every workspace.
@@ -45,6 +45,8 @@ pub(crate) struct Payload {
     pub(crate) test_only: bool,
     /// The components of a heterogeneous job after the first.
     pub(crate) others: Vec<Component>,
+    /// The image of the step for which `srun` requests the job.
+    pub(crate) step_image: String,
 }
 
 /// What one component of a job requests.
@@ -103,7 +105,12 @@ pub(crate) async fn submit_with_environment(
         ));
     }
     let (name, command) = (&payload.default_name, payload.settings.command.clone());
+    let of_others = payload.others.iter().flat_map(|it| &it.container);
+    let containers = payload.settings.container.iter().chain(of_others);
+    let sends_logins = !payload.test_only && all().all(|options| !options.no_registry_login);
+    let registry_logins = container::logins(containers.filter(|_| sends_logins), options);
     let mut job = prepare(site, options, name, payload.settings).await?;
+    (job.registry_logins, job.step_image) = (registry_logins, payload.step_image);
     for other in &payload.others {
         let settings = SlurmSettings {
             steps_only: true,
@@ -183,6 +190,8 @@ async fn prepare(
             ..ParameterSweep::default()
         }),
         others: Vec::new(),
+        registry_logins: Vec::new(),
+        step_image: String::new(),
     })
 }
 

@@ -4,7 +4,7 @@ use tonic::Status;
 use trainyard_grpc::job_service_client::JobServiceClient;
 use trainyard_proto::v1::{
     CreateJobArrayRequest, CreateJobRequest, CreateJobSetRequest, Job, JobSetEntry, JobSpec,
-    ParameterSweep,
+    ParameterSweep, RegistryLogin,
 };
 use trainyard_runtime::client::{MAX_MESSAGE_BYTES, new_request_id};
 use trainyard_shared::job::accessors::forbids_requeue;
@@ -24,6 +24,9 @@ pub(super) struct NewJob {
     pub(super) sweep: Option<ParameterSweep>,
     /// The components after the first.
     pub(super) others: Vec<JobSpec>,
+    pub(super) registry_logins: Vec<RegistryLogin>,
+    /// See [`super::Payload::step_image`].
+    pub(super) step_image: String,
 }
 
 impl NewJob {
@@ -79,6 +82,8 @@ impl NewJob {
         let request = CreateJobRequest {
             job_file: String::new(),
             with_dependents: false,
+            registry_logins: self.registry_logins.clone(),
+            step_image: self.step_image.clone(),
             parent: format!("{}/experiments/{EXPERIMENT}", self.workspace),
             job_id: NAME_PREFIX.to_owned(),
             job: Some(Job {
@@ -94,6 +99,7 @@ impl NewJob {
             let request = CreateJobSetRequest {
                 job_file: String::new(),
                 with_dependents: false,
+                registry_logins: request.registry_logins,
                 parent: request.parent,
                 job_id: request.job_id,
                 jobs: self.entries(),
@@ -112,6 +118,7 @@ impl NewJob {
             let request = CreateJobArrayRequest {
                 job_file: String::new(),
                 with_dependents: false,
+                registry_logins: request.registry_logins,
                 parent: request.parent,
                 job_id: request.job_id,
                 job: request.job,

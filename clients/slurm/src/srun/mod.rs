@@ -159,6 +159,7 @@ async fn run_alone(parts: &[Parsed]) -> Result<u8, Error> {
         described.push((parsed, whole, step));
     }
     let (options, parsed) = (components.remove(0).options, &parts[0]);
+    let first_container = described[0].2.start.container.as_ref();
     let payload = Payload {
         settings: SlurmSettings {
             allocation: true,
@@ -167,6 +168,9 @@ async fn run_alone(parts: &[Parsed]) -> Result<u8, Error> {
         },
         test_only: parts.iter().any(|part| part.has("test-only")),
         others: components,
+        step_image: first_container
+            .map(|it| it.image.clone())
+            .unwrap_or_default(),
         ..Payload::default()
     };
     let site = Site::connect()?;
@@ -272,6 +276,7 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
         output::warn("--pty is ignored: stdin is not a terminal");
     }
     let (output, error) = plan.delegate().unwrap_or_default();
+    let (container, is_run) = (container::from_layers(&[parsed])?, !parsed.has("test-only"));
     Ok(Step {
         start: StepStart {
             id: new_request_id(),
@@ -284,7 +289,8 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
             environment: environment(options, is_current),
             directory: directory.into_os_string().into_vec(),
             terminal: has_terminal.then(terminal::size),
-            container: container::from_layers(&[parsed])?,
+            registry_login: container::logins(container.iter().filter(|_| is_run), options).pop(),
+            container,
             output,
             error,
             append: options.append,

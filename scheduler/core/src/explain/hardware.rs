@@ -79,6 +79,25 @@ impl State {
         })
     }
 
+    /// The name and the agent's address of each node on which a new job could run.
+    pub fn eligible_nodes(
+        &self,
+        workspace: &WorkspaceName,
+        spec: &JobSpec,
+    ) -> Vec<(String, String)> {
+        let (mut nodes, requirements) = (BTreeMap::new(), Requirements::of(spec));
+        for named in clusters(spec) {
+            let name = self.cluster_meant(workspace, &named.id).ok();
+            if let Some(cluster) = name.and_then(|name| self.clusters.get(name.as_str())) {
+                let selection = Selection::new(self, cluster);
+                let all = self.staying(&cluster.name).chain(selection.obtainable());
+                let suitable = all.filter(|node| requirements.allow(node));
+                nodes.extend(suitable.map(|node| (node.name.clone(), node.agent_address.clone())));
+            }
+        }
+        Vec::from_iter(nodes)
+    }
+
     /// Whether the job's clusters have nodes or can get some, and none has a topology label.
     pub fn is_one_domain(&self, workspace: &WorkspaceName, spec: &JobSpec) -> bool {
         let mut labels = Vec::new();

@@ -197,6 +197,7 @@ impl State {
             array: job.array.clone(),
             peers: peers::order(self, job, attempt),
             restart_count: restart_count(job),
+            registry_logins: Vec::new(),
             follows_trial: output_reset::follows_trial(job),
             output_reset: output_reset::order(job, mine).into(),
             earlier_logs: earlier_logs::to_rename(job, position),

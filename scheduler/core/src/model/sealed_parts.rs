@@ -1,7 +1,7 @@
-//! The two parts of the sealed values of a job that has encrypted variables.
+//! The two parts of the sealed values of a job that has encrypted variables or registry logins.
 //!
-//! A job's secrets are deleted when it finishes, and its encrypted variables are kept for a retry.
-//! `apply` has no key, so the leader seals the variables separately.
+//! A job's secrets are deleted when it finishes, and those are kept for a retry. `apply` has no
+//! key, so the leader seals them separately.
 
 /// Stands where other sealed values have the ID of their key.
 const MARK: &[u8; 8] = b"\0parts\0\0";

@@ -19,6 +19,10 @@ const GUARDED: &[(&str, Feature)] = &[
         Feature::ENCRYPTED_VARIABLES,
     ),
     (
+        ".trainyard.store.v1.SecretValues.registry_logins",
+        Feature::REGISTRY_LOGINS,
+    ),
+    (
         ".trainyard.v1.AttemptNodeStatus.is_listening",
         Feature::READY_SERVICES,
     ),

@@ -129,8 +129,9 @@ impl JobService for Jobs {
             validate_only: request.validate_only,
             append_number: request.append_number,
             hold: request.hold,
+            registry_logins: request.registry_logins,
         };
-        let new = new_job::prepare(&self.0, user.clone(), single).await?;
+        let new = new_job::prepare(&self.0, user.clone(), (single, &request.step_image)).await?;
         let mut slurm = new.job.spec.iter().flat_map(|spec| &spec.slurm_settings);
         if new.sweep.is_some() || slurm.any(|settings| !settings.array_indexes.is_empty()) {
             let field = new.sweep.map_or("slurmSettings.arrayIndexes", |_| SWEEP);
@@ -168,7 +169,7 @@ impl JobService for Jobs {
         let request = request.into_inner();
         let (request_id, validate_only) = (request.request_id.clone(), request.validate_only);
         let with_dependents = request.with_dependents;
-        let new = new_job::prepare(&self.0, user.clone(), request).await?;
+        let new = new_job::prepare(&self.0, user.clone(), (request, "")).await?;
         let continues = new.job.continuation.is_some() && !validate_only;
         let is_slurm = new
             .job

@@ -21,6 +21,7 @@ use trainyard_store::v1::{CreateExperiment, command::Kind};
 use super::continuation::{self, Earlier};
 use super::fields::{check, check_request_id, child, name, required};
 use super::job_secrets;
+use crate::agents::images;
 use crate::agents::storage::write_problem;
 use crate::auth;
 use crate::context::{Context, current_request, new_uid};
@@ -28,6 +29,8 @@ use crate::rpc::status;
 
 /// The default experiment.
 const EXPERIMENT: &str = "runs";
+/// Different images of one sweep that the nodes are asked about.
+const IMAGES_CHECKED: usize = 8;
 
 /// What the command of the log needs, and the warnings for the caller.
 pub(super) struct NewJob {
@@ -38,11 +41,11 @@ pub(super) struct NewJob {
     pub(super) warnings: Vec<String>,
 }
 
-/// The request for a single job has the same fields, without the sweep.
+/// The request for a single job has the same fields, with the image of its steps for the sweep.
 pub(super) async fn prepare(
     context: &Context,
     user: String,
-    request: CreateJobArrayRequest,
+    (request, step_image): (CreateJobArrayRequest, &str),
 ) -> Result<NewJob, Status> {
     let parent = experiment(context, &request.parent)?;
     let is_unnamed = request.job_id.is_empty();
@@ -84,11 +87,14 @@ pub(super) async fn prepare(
     let (continuation, more) =
         complete_job(context, target, &mut spec, (sweep.as_mut(), earlier)).await?;
     warnings.extend(more);
+    if !step_image.is_empty() {
+        check_image(context, &name, &spec, ("step_image", step_image)).await?;
+    }
     if !request.validate_only {
         create_default_experiment(context, &parent).await?;
     }
-    let (secrets, warning) = job_secrets::seal(context, &mut spec)?;
-    warnings.extend(warning);
+    let (secrets, more) = job_secrets::seal(context, &mut spec, &request.registry_logins)?;
+    warnings.extend(more);
     Ok(NewJob {
         secrets,
         job: Job {
@@ -143,6 +149,16 @@ pub(super) async fn complete_job(
         check(name, &validate::array_members(spec, sweep))?;
     }
     check_hardware(context, name, spec, sweep.as_deref())?;
+    let field = match spec.slurm_settings {
+        Some(_) => "slurmSettings.container.image",
+        None => "containerSettings.imageSourceRegistry.image",
+    };
+    for image in sweep::images(spec, sweep.as_deref())
+        .iter()
+        .take(IMAGES_CHECKED)
+    {
+        check_image(context, name, spec, (field, image)).await?;
+    }
     super::notifications::complete(context, user, spec)?;
     if !validate_only {
         warnings.extend(check_output(context, name, user, spec, has_default_output).await?);
@@ -320,6 +336,22 @@ async fn check_output(
         "cannot write to the storage {chosen} ({why}), so the job's files and logs are kept only on the node and are deleted \
          when the node needs the space; choose another storage with --output-storage"
     )))
+}
+
+/// Refuses an image that all nodes which could run the job refuse.
+async fn check_image(
+    context: &Context,
+    name: &JobName,
+    spec: &JobSpec,
+    (field, image): (&str, &str),
+) -> Result<(), Status> {
+    let refusal = images::refusal(context, &name.workspace(), spec, image).await;
+    check(
+        name,
+        refusal
+            .map(|why| validate::violation(field, why))
+            .as_slice(),
+    )
 }
 
 /// Refuses a job whose hardware requirements none of its clusters can meet.

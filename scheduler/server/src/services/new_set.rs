@@ -66,7 +66,7 @@ pub(super) async fn prepare(
         let completed = new_job::complete_job(context, target, &mut spec, (None, namesake)).await;
         let (_, own) =
             completed.map_err(|refused| status::inside(refused, &format!("jobs[{index}]")))?;
-        let (secrets, warning) = job_secrets::seal(context, &mut spec)?;
+        let (secrets, warning) = job_secrets::seal(context, &mut spec, &request.registry_logins)?;
         warnings.extend(
             own.iter()
                 .chain(&warning)

@@ -131,6 +131,7 @@ pub(super) fn secrets_for(
     check(&name, &validate::job(&spec))?;
     Ok(Some(SecretValues {
         encrypted_variables,
+        registry_logins: kept.map(|kept| kept.registry_logins).unwrap_or_default(),
         ..secrets::extract(&mut spec)
     }))
 }

@@ -19,6 +19,8 @@ mod undefined;
 mod values;
 mod variables;
 
+use std::collections::BTreeSet;
+
 use trainyard_proto::v1::{
     EnvironmentVariable, JobSpec, ParameterSweep, SweepMode, SweepParameter,
 };
@@ -209,6 +211,19 @@ pub fn fixed_and_swept(spec: &JobSpec, sweep: &ParameterSweep) -> Option<FieldVi
             message: format!("the parameter {name} has both a fixed value (--set) and the values of a sweep (--param); keep one of the two"),
         })
     })
+}
+
+/// The different images of a job, or of the jobs of its sweep.
+#[must_use]
+pub fn images(spec: &JobSpec, sweep: Option<&ParameterSweep>) -> BTreeSet<String> {
+    let Some(image) = super::accessors::image_of(spec) else {
+        return BTreeSet::new();
+    };
+    let Some(sweep) = sweep.filter(|_| image.contains(PREFIX)) else {
+        return BTreeSet::from([image.to_owned()]);
+    };
+    let jobs = expand(sweep).unwrap_or_default();
+    jobs.iter().filter_map(|it| fill_text(image, it)).collect()
 }
 
 /// One text with these values. `None`: it becomes larger than a job may be.

@@ -5,7 +5,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use trainyard_proto::v1::{IfExists, JobSpec, StorageMount};
+use trainyard_proto::v1::{IfExists, JobSpec, ParameterSweep, RegistryLogin, StorageMount};
+use trainyard_runtime::registry_logins;
+use trainyard_shared::job::sweep;
 
 use super::applied::Applied;
 use super::environment::EnvironmentArgs;
@@ -15,6 +17,7 @@ use super::resources::ResourceArgs;
 use super::secrets::SecretArgs;
 use super::{command_checks, mounts, setup};
 use crate::error::Error;
+use crate::output::console::{note, warn};
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct JobArgs {
@@ -51,6 +54,9 @@ pub(crate) struct JobArgs {
     pub(crate) no_venv: bool,
     #[command(flatten)]
     secrets: SecretArgs,
+    /// Do not send your Docker, podman, apptainer or enroot login for the image's registry
+    #[arg(long)]
+    no_registry_login: bool,
     /// Mount a storage of the workspace at this path in the job, such as datasets:/data. Can be
     /// repeated. On an object store, add :refreshSeconds=3600 if existing files do not change,
     /// which saves a request for each open
@@ -69,6 +75,26 @@ impl JobArgs {
             .secret_files()
             .chain(self.secrets.files())
             .collect()
+    }
+
+    /// The user's logins for the images of these jobs. Says which they are.
+    pub(crate) fn registry_logins<'s>(
+        &self,
+        specs: impl IntoIterator<Item = &'s JobSpec>,
+        sweep: Option<&ParameterSweep>,
+    ) -> Vec<RegistryLogin> {
+        let needs_login = |spec: &&JobSpec| {
+            let mut sources =
+                (spec.container_settings.iter()).flat_map(|it| &it.image_source_registry);
+            !self.no_registry_login && sources.all(|source| source.credentials.is_none())
+        };
+        let specs = specs.into_iter().filter(needs_login);
+        let found = registry_logins::of_user(specs.flat_map(|spec| sweep::images(spec, sweep)));
+        warn(&found.warnings);
+        for remark in found.remarks {
+            note(&format!("trainyard: {remark}"));
+        }
+        found.logins
     }
 
     /// The virtual or conda environment that is active in the user's shell, unless the command line

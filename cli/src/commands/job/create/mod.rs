@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use trainyard_proto::v1::{
     CreateExperimentRequest, CreateJobArrayRequest, CreateJobArrayResponse, CreateJobRequest, Job,
-    JobSpec, ParameterSweep,
+    JobSpec, ParameterSweep, RegistryLogin,
 };
 use trainyard_runtime::client::new_request_id;
 use trainyard_shared::file::SWEEP;
@@ -117,6 +117,7 @@ pub(crate) struct Submission {
     pub(crate) spec: JobSpec,
     pub(crate) sweep: Option<ParameterSweep>,
     pub(crate) with_dependents: bool,
+    pub(crate) registry_logins: Vec<RegistryLogin>,
 }
 
 pub(crate) enum Created {
@@ -165,6 +166,7 @@ impl Submission {
                 request_id: new_request_id(),
                 validate_only,
                 with_dependents: self.with_dependents,
+                registry_logins: self.registry_logins.clone(),
                 ..Default::default()
             };
             let job = api.create_job(request).await?;
@@ -180,6 +182,7 @@ impl Submission {
             request_id: new_request_id(),
             validate_only,
             with_dependents: self.with_dependents,
+            registry_logins: self.registry_logins.clone(),
             ..Default::default()
         };
         let array = api.create_job_array(request).await?;
@@ -204,6 +207,9 @@ pub(super) async fn run(context: &Context, mut args: CreateArgs) -> Result<u8, E
     ensure_experiment(&api, &name, &args).await;
     if let Some(remark) = send_context(context, &api, (&name, &mut wanted.spec), &args).await? {
         note(&remark);
+    }
+    if !args.dry_run {
+        wanted.registry_logins = (args.job).registry_logins([&wanted.spec], wanted.sweep.as_ref());
     }
     submit(context, api, name, wanted, &parsed, &args).await
 }
@@ -304,6 +310,7 @@ fn complete(
         spec,
         sweep,
         with_dependents,
+        registry_logins: Vec::new(),
     };
     let violations = wanted.violations();
     if !violations.is_empty() {

@@ -52,7 +52,9 @@ pub(super) async fn run(
             remark.iter().for_each(|remark| note(remark));
         }
     }
+    let specs = jobs.iter().flat_map(|entry| &entry.spec);
     let request = CreateJobSetRequest {
+        registry_logins: (args.job).registry_logins(specs.filter(|_| !args.dry_run), None),
         parent: name.parent().to_string(),
         job_id: name.id().to_owned(),
         jobs,

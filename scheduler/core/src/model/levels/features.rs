@@ -171,4 +171,6 @@ impl Feature {
     pub const WATCHED_CLUSTERS: Self = Self(22);
     /// A cancellation, a hold and a requeue can have a reason.
     pub const CHANGE_REASONS: Self = Self(22);
+    /// A job keeps its user's registry logins, and a script can be run by an image's entry point.
+    pub const REGISTRY_LOGINS: Self = Self(22);
 }

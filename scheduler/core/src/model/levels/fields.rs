@@ -2,6 +2,7 @@
 
 use prost_types::Duration;
 use trainyard_proto::v1::JobSpec;
+use trainyard_shared::job::accessors::has_entrypoint;
 use trainyard_shared::job::trial;
 use trainyard_store::v1::command::Kind;
 use trainyard_store::v1::{CreateCluster, UpdateCluster};
@@ -58,6 +59,12 @@ const RULES: &[Rule] = &[
     (Feature::CHANGE_REASONS, |kind| match kind {
         Kind::ChangeJobs(jobs) => jobs.change.iter().any(|it| !it.reason.is_empty()),
         _ => false,
+    }),
+    (Feature::REGISTRY_LOGINS, |kind| match kind {
+        Kind::UpdateJob(update) => {
+            (update.job.iter().flat_map(|job| &job.spec)).any(has_entrypoint)
+        }
+        _ => specs(kind).any(has_entrypoint),
     }),
     (Feature::WATCHED_CLUSTERS, |kind| match kind {
         Kind::CreateCluster(CreateCluster { cluster, .. })

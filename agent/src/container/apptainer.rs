@@ -26,8 +26,6 @@ const CONFIG: &str = "config";
 const PROGRAMS: &str = "usr/bin";
 /// Program of the host's driver that apptainer shows there, over a file that must exist.
 const OF_DRIVER: &str = "nvidia-smi";
-/// Runs its arguments by the image's run script, which must not expand them again.
-pub(super) const ENTRYPOINT: &str = r#"SINGULARITY_NO_EVAL=1 exec /.singularity.d/runscript "$@""#;
 /// Creates the mount point `$1` for the host's file or directory `$0`.
 const MOUNT_POINT: &str = r#"if [ -d "$0" ]; then mkdir -p "$1"; else mkdir -p "${1%/*}" && { [ -e "$1" ] || touch "$1"; }; fi"#;
 

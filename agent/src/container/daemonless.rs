@@ -23,11 +23,15 @@ use tokio::process::{Child, Command};
 
 use super::image::Image;
 use super::runtime::{ContainerError, ContainerSpec, Runtime, Started, keep_reason};
-use super::{apptainer, enroot};
 use crate::isolation::container::Container;
 use crate::os::removal::remove_tree;
 use crate::os::{processes, sys};
 
+/// Runs its arguments by the image's run script, which must not expand them again.
+const APPTAINER_ENTRYPOINT: &str = r#"SINGULARITY_NO_EVAL=1 exec /.singularity.d/runscript "$@""#;
+/// Runs its arguments by the script into which an import has written the entry point. The task is
+/// already in its working directory.
+const ENROOT_ENTRYPOINT: &str = r#"cd() { :; }; [ ! -f /etc/rc ] || . /etc/rc; exec "$@""#;
 /// The record of the runtime's process, which leads the process group of the container.
 const RUNTIME_PROCESS: &str = "process.json";
 /// The record of the container's first process.
@@ -161,12 +165,12 @@ impl Runtime {
         let (command, directory, script) = if self.is_enroot() {
             let settings = self.enroot_image_settings(&dir.0, wanted).await;
             let command = self.enroot_start(&dir.0, wanted, &settings.capabilities);
-            (command, settings.directory, enroot::ENTRYPOINT)
+            (command, settings.directory, ENROOT_ENTRYPOINT)
         } else {
             (
                 self.apptainer_exec(&dir.0, wanted),
                 String::new(),
-                apptainer::ENTRYPOINT,
+                APPTAINER_ENTRYPOINT,
             )
         };
         let container = self.attend(&dir, wanted, command, said).await?;

@@ -22,9 +22,6 @@ const SCRIPT: &str = "start";
 /// written: its working directory, and the driver capabilities that it asks for.
 const READ_SETTINGS: &str = r#"printf '%s\n' "$(timeout 10 sed -n '/^cd "/{s/^cd "\([^"]*\)".*/\1/p;q}' "$0/etc/rc")"
 timeout 10 sed -n 's/^NVIDIA_DRIVER_CAPABILITIES=//p' "$0/etc/environment" || true"#;
-/// Runs its arguments by the script into which an import has written the entry point. The task is
-/// already in its working directory.
-pub(super) const ENTRYPOINT: &str = r#"cd() { :; }; [ ! -f /etc/rc ] || . /etc/rc; exec "$@""#;
 /// The capabilities for an image that names none, as with docker. `all` would need a display
 /// device.
 const DEFAULT_CAPABILITIES: &str = "compute,utility";

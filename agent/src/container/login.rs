@@ -17,8 +17,6 @@ use trainyard_proto::v1::{ImageSourceRegistry, RegistryLogin};
 use trainyard_runtime::registry_logins::HUB_OF_DOCKER;
 use trainyard_shared::job::image::qualified;
 
-use super::ContainerSpec;
-
 /// Where root's logins at registries are, for apptainer.
 pub(super) const ROOT_LOGINS: [&str; 2] = [
     "/root/.apptainer/docker-config.json",
@@ -54,20 +52,12 @@ impl From<&RegistryLogin> for Login {
     }
 }
 
-impl ContainerSpec {
-    /// The same container with its user's own login for the image's registry, unless the job names
-    /// credentials itself.
-    pub(super) fn with_own_login(&self) -> Option<Self> {
-        let mut own = self.access.own_logins.iter();
-        let login = own.find(|it| self.login.is_none() && it.server == server(&self.image))?;
-        Some(Self {
-            login: Some(login.clone()),
-            ..self.clone()
-        })
-    }
-}
-
 impl Login {
+    /// Whether it is for the registry of this image, a whole name.
+    pub(super) fn is_for(&self, image: &str) -> bool {
+        self.server == server(image)
+    }
+
     /// The credentials of a job for `image`, a whole name. They are for the registry that the job
     /// names: a workspace may bind its image to one of another registry, which must not get them,
     /// and for which the node's own logins count.

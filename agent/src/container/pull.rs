@@ -49,6 +49,19 @@ impl From<PullError> for ContainerError {
     }
 }
 
+impl ContainerSpec {
+    /// The same container with its user's own login for the image's registry, unless the job names
+    /// credentials itself.
+    pub(super) fn with_own_login(&self) -> Option<Self> {
+        let mut own = self.access.own_logins.iter();
+        let found = own.find(|it| self.login.is_none() && it.is_for(&self.image))?;
+        Some(Self {
+            login: Some(found.clone()),
+            ..self.clone()
+        })
+    }
+}
+
 impl Runtime {
     /// Pulls `source`, which is the image of `wanted` or one of its versions. `copy` is what
     /// the node already has. The caller must have the turn of the image's name.
@@ -162,7 +175,13 @@ impl Runtime {
         let mut command = plain(Path::new("sh"));
         command.args(["-c", r#"exec "$0" "$@" >&2"#]);
         command.arg(&self.program).args(&self.options);
-        command.args(["pull", &format!("{transport}{source}")]);
+        // With a transport, podman refuses a name that has both a tag and a digest.
+        let pinned =
+            reference(source).and_then(|it| Some(format!("{}@{}", it.repository(), it.digest()?)));
+        command.args([
+            "pull",
+            &format!("{transport}{}", pinned.as_deref().unwrap_or(source)),
+        ]);
         command.envs(super::proxy::variables());
         self.confine_temporary(&wanted.name, &mut command).await;
         // There for docker only, and without a secret.

@@ -1,10 +1,9 @@
 //! The setting `allowed_registries`: where a node may pull images from. Root does the pulling, from
 //! a host that the job names.
 
-use trainyard_proto::v1::CheckImageHereRequest;
-use trainyard_shared::job::image::{Reference, qualified};
+use trainyard_shared::job::image::Reference;
 
-use super::{Login, Runtime};
+use super::login::Login;
 
 /// Who asks for an image, and where it may come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,33 +18,6 @@ pub struct ImageAccess {
     pub registries: Option<Vec<String>>,
     /// The user's own logins, for a pull that has failed without one.
     pub own_logins: Vec<Login>,
-}
-
-/// Why a node refuses all images.
-pub(crate) const NO_RUNTIME: &str = "this node has no container runtime; install podman, docker, apptainer or enroot, or bind the image to the host";
-
-/// Why a job with this image would fail on the node, whatever a registry says.
-pub(crate) async fn refusal(
-    runtime: Option<&Runtime>,
-    allowed: Option<&[String]>,
-    request: &CheckImageHereRequest,
-) -> Option<String> {
-    let Some(runtime) = runtime else {
-        return Some(NO_RUNTIME.to_owned());
-    };
-    let image = qualified(&request.image);
-    if image.starts_with('/') {
-        return runtime
-            .check_file(&image)
-            .err()
-            .filter(|_| !request.is_bound);
-    }
-    let why = check(allowed, &image).err()?;
-    match runtime.find_image(&image, &image).await {
-        Some(copy) => runtime.was_pulled(&image, &copy.version.id).then_some(why),
-        // A runtime that fails also finds no image.
-        None => runtime.image_ids().await.ok().map(|_| why),
-    }
 }
 
 /// Refuses an image that no entry covers. `None` allows all registries.

@@ -8,8 +8,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::process::Command;
+use tokio::sync::mpsc;
+use trainyard_runtime::daemon::spawn;
 
 use super::arguments::{filtered_before_start, limits, run_arguments};
+use super::claims;
 use super::command::{PATH, plain};
 use super::extras::Extras;
 use super::login::Login;
@@ -29,6 +32,8 @@ const KNOWN: [&str; 5] = ["podman", "docker", "apptainer", "singularity", "enroo
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// A runtime that lists no containers within this time hangs.
 const LIST_MAX: Duration = Duration::from_secs(30);
+/// Lines of a starting container's runtime that may wait for the log.
+const LINES_MAX: usize = 1_024;
 /// Longest look for containers that were left over.
 const LOOK_MAX: Duration = Duration::from_secs(10);
 /// Where images are kept, beside containers whose program keeps none itself.
@@ -217,15 +222,21 @@ impl Runtime {
         if self.name() == "podman" {
             arguments.insert(1, &pid_file);
         }
-        let mut created = self.ask(&arguments, &mut said).await;
+        let mut created = self
+            .ask_to_create(&wanted.name, &arguments, &mut said)
+            .await;
         // podman before 3.2.
         if matches!(&created, Err(error) if error.0.contains("unknown flag")) {
             arguments.retain(|word| *word != pid_file);
-            created = self.ask(&arguments, &mut said).await;
+            created = self
+                .ask_to_create(&wanted.name, &arguments, &mut said)
+                .await;
         }
         if matches!(&created, Err(error) if error.0.contains("already in use")) {
             self.remove(&wanted.name).await?;
-            created = self.ask(&arguments, &mut said).await;
+            created = self
+                .ask_to_create(&wanted.name, &arguments, &mut said)
+                .await;
         }
         let id = created?;
         if let Some(own) = filtered_before_start(wanted, &self.name()) {
@@ -236,6 +247,31 @@ impl Runtime {
             self.ask(&["start", &wanted.name], &mut said).await?;
         }
         self.inspect(wanted).await
+    }
+
+    /// As [`Runtime::ask`], but the command outlives its caller, and a removal waits for it. A
+    /// `podman run` that is killed halfway leaves processes that podman does not know.
+    async fn ask_to_create(
+        &self,
+        name: &str,
+        arguments: &[&str],
+        mut said: impl FnMut(&str),
+    ) -> Result<String, ContainerError> {
+        let turn = claims::turn(self, name, || ()).await;
+        let (runtime, command) = (self.clone(), self.command(arguments));
+        let (sender, mut lines) = mpsc::channel(LINES_MAX);
+        let task = spawn::spawn(async move {
+            let _turn = turn;
+            let running = runtime.run(command, |line| drop(sender.try_send(line.to_owned())));
+            tokio::time::timeout(ANSWER_MAX, running).await.ok()
+        });
+        while let Some(line) = lines.recv().await {
+            said(&line);
+        }
+        task.await
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| Err(self.no_answer("run")))
     }
 
     /// Finds the container's first process.
@@ -276,6 +312,7 @@ impl Runtime {
             let removed = tokio::time::timeout(ANSWER_MAX, self.remove_attended(name)).await;
             return removed.unwrap_or_else(|_| Err(self.no_answer("rm")));
         }
+        drop(claims::turn(self, name, || ()).await);
         self.remove_scratch(name).await;
         let there = [
             "ps",

@@ -417,8 +417,10 @@ fn explain(error: PullError, wanted: &ContainerSpec, is_withheld: bool) -> Conta
         && wanted.with_own_login().is_none()
     {
         text += &format!(
-            "; if the image is private, log in to {} with docker or podman where you submit, and submit a new job",
-            image.registry()
+            "; if the image is private, log in to {} with docker or podman, and submit a new job that names {} itself (an srun in a job \
+             looks for the login on its node)",
+            image.registry(),
+            image.repository()
         );
     }
     ContainerError(text)

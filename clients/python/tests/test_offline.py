@@ -1,5 +1,6 @@
 """Tests of the client that need no scheduler."""
 
+import json
 import math
 import os
 import pickle
@@ -12,7 +13,7 @@ from unittest import mock
 
 import grpc
 
-from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFailedError, QuotaExceededError, _direction, best
+from trainyard import Client, Config, InvalidArgumentError, Job, JobArray, JobFailedError, QuotaExceededError, _direction, _registry, best
 from trainyard._command import name_of
 from trainyard._errors import Refusal
 from trainyard._hardware import require, set_clusters
@@ -203,6 +204,19 @@ class Offline(unittest.TestCase):
         self.assertEqual((loss, loss.lowest, loss.highest), (0.5, 0.3, 0.9))
         self.assertTrue(math.isnan(jobs[0].metrics["loss"]))
         self.assertEqual([jobs.best(it).name for it in ("loss", "acc", "loss:max")], ["resumed", "plain", "plain"])
+
+    def test_registry_logins_are_those_of_the_command(self) -> None:
+        root = Path(os.environ.get("TRAINYARD_TEST_REPOSITORY") or Path(__file__).resolve().parents[3])
+        for case in json.loads((root / "tests/data/registry-logins.json").read_text()):
+            with tempfile.TemporaryDirectory() as home, mock.patch.dict(os.environ, {"HOME": home, "PATH": "/usr/bin:/bin"}, clear=True):
+                for name, content in case["files"].items():
+                    Path(home, name).parent.mkdir(parents=True, exist_ok=True)
+                    Path(home, name).write_text(content if isinstance(content, str) else json.dumps(content))
+                for image, expected in case["logins"].items():
+                    with mock.patch.object(_registry, "warn") as warn, mock.patch.object(_registry, "say_once"):
+                        logins = [f"{it.registry} {it.username} {it.password}" for it in _registry.search([image, image])]
+                    self.assertEqual(", ".join(["warning"] * warn.called + logins), expected, image)
+                    self.assertNotIn("geheim", str(warn.call_args_list))
 
     def test_directions_are_those_of_the_command(self) -> None:
         root = Path(os.environ.get("TRAINYARD_TEST_REPOSITORY") or Path(__file__).resolve().parents[3])

@@ -8,7 +8,6 @@ use trainyard_shared::validate;
 
 use crate::error::Error;
 use crate::getopt::{Command, Given, Opt, Parsed};
-use crate::job::JobOptions;
 use crate::output;
 
 #[rustfmt::skip]
@@ -86,18 +85,14 @@ pub(crate) fn from_layers(layers: &[&Parsed]) -> Result<Option<StepContainer>, E
     Ok(container)
 }
 
-/// The user's logins for the images of these containers, unless the options forbid that. Says which
-/// they are.
+/// The user's logins for the images of these containers. Says which they are.
 pub(crate) fn logins<'c>(
     containers: impl IntoIterator<Item = &'c StepContainer>,
-    options: &JobOptions,
+    is_quiet: bool,
 ) -> Vec<RegistryLogin> {
-    let wanted = containers
-        .into_iter()
-        .filter(|_| !options.no_registry_login);
-    let found = registry_logins::of_user(wanted.map(|container| &container.image));
+    let found = registry_logins::of_user(containers.into_iter().map(|container| &container.image));
     found.warnings.into_iter().for_each(output::warn);
-    (found.remarks.into_iter().filter(|_| !options.quiet)).for_each(output::note);
+    (found.remarks.into_iter().filter(|_| !is_quiet)).for_each(output::note);
     found.logins
 }
 

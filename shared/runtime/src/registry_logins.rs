@@ -149,7 +149,9 @@ fn of_docker(text: &str, image: &Reference) -> io::Result<Option<Pair>> {
         return ask_helper(helper, key);
     }
     let Some((key, entry)) = closest(&file.auths, image) else {
-        return Ok(None);
+        // A store can have logins that the file does not list. It fails for one that it lacks.
+        let store = Some(&file.creds_store).filter(|it| !it.is_empty());
+        return Ok(store.and_then(|it| ask_helper(it, image.registry()).ok()?));
     };
     if entry.auth.is_empty() && !file.creds_store.is_empty() {
         return ask_helper(&file.creds_store, key);

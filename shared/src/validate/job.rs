@@ -44,6 +44,14 @@ pub fn job(spec: &JobSpec) -> Vec<FieldViolation> {
     secret_values(&mut c, &spec.secrets, "pass it with `--secret`, or ");
     let registry = spec.container_settings.as_ref();
     let registry = registry.and_then(|settings| settings.image_source_registry.as_ref());
+    // A sweep's jobs are checked once their parameters are filled in.
+    let start = registry.and_then(|registry| registry.image.strip_prefix('$'));
+    if start.is_some_and(|rest| {
+        rest.trim_start_matches('{')
+            .starts_with(crate::job::sweep::PREFIX)
+    }) {
+        found.retain(|violation| violation.message != NO_IMAGE_FILES);
+    }
     if let Some(credentials) = registry.and_then(|registry| registry.credentials.as_ref())
         && credentials.password_secret_reference.is_none()
         && credentials.password.is_empty()

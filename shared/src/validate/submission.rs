@@ -264,6 +264,8 @@ mod tests {
 
     #[test]
     fn a_name_for_a_binding_need_not_be_a_reference() {
-        assert_eq!(validate::job(&job(json!({"image": "PyTorch+CUDA"}))), []);
+        for image in ["PyTorch+CUDA", "$PARAM_IMAGE", "${PARAM_IMAGE}:1"] {
+            assert_eq!(validate::job(&job(json!({"image": image}))), []);
+        }
     }
 }

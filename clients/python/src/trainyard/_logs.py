@@ -120,11 +120,13 @@ class Log:
         self._prefix = prefix
         self._pending = ""
 
-    def read(self) -> Steps[NotFoundError | None]:
+    def read(self) -> Steps[TrainyardError | None]:
         """Emits the new text. Returns the error if the file does not exist."""
         try:
             yield from stream_file(self.request, self._text)
-        except NotFoundError as error:
+        except TrainyardError as error:
+            if not isinstance(error, NotFoundError) and error.reason != "NO_FILE":
+                raise
             return error
         return None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import json
 import logging
@@ -63,7 +64,8 @@ def search(images: Iterable[str]) -> list[common_pb2.RegistryLogin]:
 @functools.cache
 def say_once(registry: str, file: Path) -> None:
     """A program can submit thousands of jobs."""
-    logging.getLogger("trainyard").warning("sending your login for %s from %s as a secret; registry_login=False prevents that", registry, file)
+    text = "sending your login for %s from %s as a secret; registry_login=False prevents that"
+    logging.getLogger("trainyard").warning(text, registry, file)
 
 
 def files() -> Iterator[Path]:
@@ -100,6 +102,9 @@ def of_docker(file: Any, repository: str) -> tuple[str, str]:
     if key := closest(file.get("credHelpers", {}), repository):
         return ask_helper(file["credHelpers"][key], key)
     if not (key := closest(file.get("auths", {}), repository)):
+        # A store can have logins that the file does not list. It fails for one that it lacks.
+        with contextlib.suppress(OSError, Unreadable, KeyError, ValueError):
+            return ask_helper(file["credsStore"], repository.partition("/")[0])
         return "", ""
     entry = file["auths"][key]
     if not entry.get("auth") and file.get("credsStore"):

@@ -108,7 +108,7 @@ pub(crate) async fn submit_with_environment(
     let of_others = payload.others.iter().flat_map(|it| &it.container);
     let containers = payload.settings.container.iter().chain(of_others);
     let sends_logins = !payload.test_only && all().all(|options| !options.no_registry_login);
-    let registry_logins = container::logins(containers.filter(|_| sends_logins), options);
+    let registry_logins = container::logins(containers.filter(|_| sends_logins), options.quiet);
     let mut job = prepare(site, options, name, payload.settings).await?;
     (job.registry_logins, job.step_image) = (registry_logins, payload.step_image);
     for other in &payload.others {
@@ -224,7 +224,9 @@ pub(crate) fn refuse_unexpanded(path: &str) -> Result<(), Error> {
 
 /// The schedulers' refusal, with options in place of the fields that they set.
 fn refusal(status: &Status) -> Error {
-    const OPTION_OF_FIELD: [(&str, &str); 9] = [
+    const OPTION_OF_FIELD: [(&str, &str); 11] = [
+        ("slurmSettings.container.image", "--container-image"),
+        ("step_image", "--container-image"),
         ("nodeSelector.nodes", "--nodelist"),
         ("nodeSelector.excludeNodes", "--exclude"),
         ("nodeSelector.labels", "--constraint"),

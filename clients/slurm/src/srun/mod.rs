@@ -276,7 +276,8 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
         output::warn("--pty is ignored: stdin is not a terminal");
     }
     let (output, error) = plan.delegate().unwrap_or_default();
-    let (container, is_run) = (container::from_layers(&[parsed])?, !parsed.has("test-only"));
+    let container = container::from_layers(&[parsed])?;
+    let sends_login = !parsed.has("test-only") && !options.no_registry_login;
     Ok(Step {
         start: StepStart {
             id: new_request_id(),
@@ -289,7 +290,11 @@ fn describe(parsed: &Parsed, options: &JobOptions, is_current: bool) -> Result<S
             environment: environment(options, is_current),
             directory: directory.into_os_string().into_vec(),
             terminal: has_terminal.then(terminal::size),
-            registry_login: container::logins(container.iter().filter(|_| is_run), options).pop(),
+            registry_login: container::logins(
+                container.iter().filter(|_| sends_login),
+                options.quiet,
+            )
+            .pop(),
             container,
             output,
             error,

@@ -25,7 +25,7 @@ pub(crate) async fn refusal(
     let (request, mut nodes) = {
         let state = context.state();
         let found = state.workspace(workspace.as_str())?;
-        let (image, is_bound) = match bind_image(&found, image).and_then(|it| it.target.as_ref()) {
+        let (image, is_bound) = match bind_image(found, image).and_then(|it| it.target.as_ref()) {
             Some(Target::Host(_)) => return None,
             Some(Target::OtherImage(other)) => (other.clone(), true),
             None => (image.to_owned(), false),

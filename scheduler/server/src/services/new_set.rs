@@ -5,6 +5,8 @@ use tonic::Status;
 use trainyard_proto::v1::{
     CreateJobSetRequest, IfExists, Job, JobContinuation, JobSetEntry, JobSetMember,
 };
+use trainyard_shared::job::accessors::image_of;
+use trainyard_shared::job::image::Reference;
 use trainyard_shared::job::set::{self, member_id, replicas, share_settings};
 use trainyard_shared::job::storage;
 use trainyard_shared::names::JobName;
@@ -66,7 +68,10 @@ pub(super) async fn prepare(
         let completed = new_job::complete_job(context, target, &mut spec, (None, namesake)).await;
         let (_, own) =
             completed.map_err(|refused| status::inside(refused, &format!("jobs[{index}]")))?;
-        let (secrets, warning) = job_secrets::seal(context, &mut spec, &request.registry_logins)?;
+        let image = image_of(&spec).and_then(|image| Reference::parse(image).ok());
+        let mut logins = request.registry_logins.clone();
+        logins.retain(|login| image.iter().any(|it| it.registry() == login.registry));
+        let (secrets, warning) = job_secrets::seal(context, &mut spec, &logins)?;
         warnings.extend(
             own.iter()
                 .chain(&warning)

@@ -30,6 +30,7 @@ mod monitoring;
 mod nodes;
 mod power;
 mod quotas;
+mod registry_logins;
 mod repeats;
 mod rest;
 mod roles;

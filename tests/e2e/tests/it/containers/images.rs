@@ -113,7 +113,7 @@ fn podman_prepares_an_image_once_and_a_job_runs_one_version() {
     let mut lab = Lab::start("podman");
     assert_eq!(use_an_image(&mut lab), 1);
 
-    let before = lab.requests();
+    let [pulls, checks] = lab.requests();
     let sweep =
         json!({"parameters": [{"name": "N", "values": ["1", "2", "3"]}], "maxRunningJobs": 1});
     let file = lab.job(FIRST, "true").set("parameterSweep", sweep);
@@ -123,7 +123,7 @@ fn podman_prepares_an_image_once_and_a_job_runs_one_version() {
         .command(in_experiment(&["job", "create"], &create))
         .unwrap();
     succeed(&lab.cluster, "sweep-2");
-    assert_eq!(lab.requests() - before, 1);
+    assert_eq!(lab.requests(), [pulls, checks + 1]);
 
     // The job kills the container's first process, which is its user's.
     let kill = r#"[ $TRAINYARD_ATTEMPT = 1 ] || exit 0

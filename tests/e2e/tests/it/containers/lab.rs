@@ -90,8 +90,9 @@ impl Lab {
         command.arg0(words[0]).args(&words[1..]).env_clear();
         command
             .current_dir(&self.directory)
-            .env("PATH", "/usr/bin:/bin");
+            .env("PATH", format!("{}:/usr/bin:/bin", self.path("")));
         command.env("TRAINYARD_CONFIG", self.cluster.client_config());
+        command.env("DOCKER_CONFIG", &self.directory);
         let done = command
             .env("TRAINYARD_WORKSPACE", WORKSPACE)
             .output()
@@ -179,14 +180,13 @@ impl Lab {
         .unwrap();
     }
 
-    /// How often nodes have asked for the tag.
-    pub(super) fn requests(&self) -> usize {
+    /// How often nodes have asked for the tag by `GET`, which counts as a pull, and by `HEAD`.
+    pub(super) fn requests(&self) -> [usize; 2] {
         let log = fs::read_to_string(self.path("registry.log")).unwrap();
-        let count = |method| {
+        ["GET", "HEAD"].map(|method| {
             log.matches(&format!("\"{method} /v2/train/manifests/latest"))
                 .count()
-        };
-        count("GET") + count("HEAD")
+        })
     }
 
     /// A job for these nodes.

@@ -2,6 +2,7 @@
 
 mod images;
 mod lab;
+mod logins;
 mod store;
 mod workspaces;
 

@@ -17,6 +17,10 @@ fn image(name: &str) -> Image {
     let mut command = Command::new(program);
     command
         .env("IMAGE_ENV", "KEPT=image SLURM_PROCID=9 PYTORCH_VERSION=2")
+        .env(
+            "IMAGE_ENTRYPOINT",
+            r#"["/bin/sh", "-c", "echo entered $SLURM_PROCID; exec \"$@\"", "sh"]"#,
+        )
         .env("IMAGE_WORKDIR", "/etc");
     output(command.args([&image, "/bin/sh", "/bin/cat", "/bin/sleep"])).unwrap();
     Image(image)
@@ -56,10 +60,11 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
         first="srun -N1 -w $SLURMD_NODENAME --container-name=a"
         $first sh -c 'cat /data/file /dev/shm/$SLURM_JOB_ID; cat /etc/hosts >/data/sub/hosts'
         cmp /etc/hosts out/hosts && echo same names
-        $first --container-mounts=./closed/open:/a sh -c 'echo RAN' || echo refused
+        $first --container-entrypoint sh -c 'echo "$0"' 'two $words'
         srun --container-name=b sh -c 'echo RAN' || echo no name
         srun --container-image=./a.sqsh sh -c 'echo RAN' || echo no file
-        $first bash -c 'echo RAN' || echo no program"#;
+        $first bash -c 'echo RAN' || echo no program
+        $first --container-mounts=./closed/open:/a sh -c 'echo RAN' || echo refused"#;
     let text = run_job(
         &site,
         "-N2 --gpus-per-node=1",
@@ -76,6 +81,7 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
             "input\nshared\nsame names\n",
             "closed/open: Permission denied",
             "refused\n",
+            "entered 0\ntwo $words\n",
             "no container named b",
             "no name\n",
             "a.sqsh needs enroot",
@@ -84,10 +90,18 @@ fn steps_run_in_a_named_container_with_their_own_mounts() {
         ],
     );
     assert!(!text.contains("RAN"), "{text}");
+    assert_eq!(text.matches("entered").count(), 1, "{text}");
     let written = [site.read("out/0"), site.read("out/1")].concat();
     let expected = |node| format!("{node} input single PRETTY_NAME=\"an image for tests\"\n");
     assert_contains(&written, &[&expected("node-1"), &expected("node-2")]);
     assert_eq!(site.run("ls -A data/sub"), "");
+    for (command, rest) in [("sbatch", "--wrap true"), ("srun", "true")] {
+        let line = format!("! {command} --container-image=./a.sqsh {rest} 2>&1");
+        assert_contains(
+            &site.run(&line),
+            &["every node that could run the job refuses", "needs enroot"],
+        );
+    }
     assert_eq!(image.containers(), 0);
 }
 
@@ -173,6 +187,9 @@ srun -N1 -w $SLURMD_NODENAME --container-image=bound cat /tmp/kept || echo separ
     // Outside a job too. No mount may hide the job's own directory or replace the image.
     let alone = site.run("srun --container-image=bound cat os-release");
     assert_eq!(alone, "PRETTY_NAME=\"an image for tests\"\n");
+    site.run("sbatch -W -o entered.out --container-image=bound --container-entrypoint --wrap 'echo script'");
+    let entered = site.read("entered.out");
+    assert!(entered.ends_with("entered 0\nscript\n"), "{entered}");
     let script = r#"srun --container-image=native bash -c 'echo on the host'
         srun --container-image=native --container-mounts=.:/w true
         srun --container-image=bound --container-mounts=.:${TRAINYARD_STEP_SOCKET%/*/*} sh -c 'echo RAN' || echo hidden"#;

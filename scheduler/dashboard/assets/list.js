@@ -1,4 +1,4 @@
-// Selection in the job list: counts it, confirms actions, and keeps it while the list is updated.
+// Selection in the job list: counts it, and keeps it while the list is updated.
 "use strict";
 
 (() => {
@@ -62,10 +62,9 @@
     draw();
   });
 
-  list.addEventListener("submit", (event) => {
-    const { confirm: fixed, verb } = event.submitter?.dataset ?? {};
-    const question = fixed ?? (verb && `${verb} ${jobs(total())}?`);
-    if (question && !confirm(question)) event.preventDefault();
+  list.addEventListener("click", (event) => {
+    const leaves = selected.size > 0 && event.target.matches(".pages a");
+    if (leaves && !confirm(`Another page starts without your selection of ${jobs(total())}. Go there?`)) event.preventDefault();
   });
   list.addEventListener("formdata", ({ formData }) => {
     for (const name of selected.keys()) formData.set(name, "1");

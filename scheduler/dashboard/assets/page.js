@@ -77,7 +77,7 @@ const checkConnection = async () => {
     const changed = answer.ok && showSchedulers(await answer.text());
     const reconnected = document.body.classList.contains("disconnected");
     if (reconnected) say("");
-    if (main.dataset.live && (changed || said || reconnected)) refresh();
+    if (main.dataset.live && (changed || said || reconnected || signedOut || answer.status === 403)) refresh();
   } catch {
     if (!leaving) say("No connection to this scheduler.", true);
   } finally {
@@ -100,7 +100,8 @@ const refresh = async () => {
   drawn = Date.now();
   try {
     const answer = await fetch(location.href, { headers: { "X-Part": "1" } });
-    if (answer.status === 401) {
+    // The page then says that the user has signed out, or has lost access.
+    if (answer.status === 401 || answer.status === 403) {
       location.reload();
       return;
     }
@@ -194,9 +195,15 @@ for (const place of document.querySelectorAll("[data-load]")) {
   });
 }
 
+const posted = document.getElementById("posted");
+if (posted) history.replaceState(null, "", posted.dataset.address);
+
+// After a double click, the user must see the result of the first request.
+let sent = 0;
 document.addEventListener("submit", (event) => {
   const question = event.target.dataset.question;
-  if (question && !confirm(question)) event.preventDefault();
+  if (Date.now() - sent < 1000 || (question && !confirm(question))) return event.preventDefault();
+  if (event.target.method === "post") sent = Date.now();
   leaving = event.target.matches(".out");
 });
 

@@ -1,4 +1,4 @@
-// Helps with New job: shows what a job will hold, loads a job file from the disk, and jumps to the line of an error.
+// Helps with New job: keeps what was typed, shows what a job will hold, loads a job file from the disk, and jumps to the line of an error.
 "use strict";
 
 (() => {
@@ -6,11 +6,20 @@
   const field = (name) => form.elements.namedItem(name);
   const many = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
+  // Back and Reload fetch an empty form. The entry in the browser's history has the values, with the ID of the request, so that
+  // sending them again creates no second job.
+  const fields = [...form.elements].filter((it) => it.name && it.name !== "secret" && it.type !== "submit");
+  for (const it of fields.filter((it) => it.name in (history.state ?? {}))) it[it.type === "checkbox" ? "checked" : "value"] = history.state[it.name];
+  const keep = () => history.replaceState(Object.fromEntries(fields.map((it) => [it.name, it.type === "checkbox" ? it.checked : it.value])), "");
+  keep();
+  for (const event of ["change", "submit"]) form.addEventListener(event, keep);
+  addEventListener("beforeunload", keep);
+
   const cost = document.getElementById("cost");
   const showCost = () => {
     const nodes = Number(field("nodes").value) || 1;
     const gpus = field("gpus").value;
-    const cluster = [...document.querySelectorAll("#clusters option")].find((option) => option.value === field("cluster").value);
+    const cluster = [...document.querySelectorAll("#clusters option")].find((option, _, all) => all.length === 1 || option.value === field("cluster").value);
     const ofNode = Number(cluster?.dataset.gpus);
     const held = gpus === "" ? ofNode * nodes : Number(gpus) * nodes;
     const rate = held > 0 ? `, which costs ${many(held, "GPU-hour")} per hour` : "";

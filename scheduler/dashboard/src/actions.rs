@@ -1,25 +1,17 @@
-//! Actions that a page offers. Each is one gRPC request as the signed-in user, followed by a
-//! redirect to the resource's page.
+//! Reads a form that a page has posted, and checks that it comes from the signed-in user.
 
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::{FromRequest, Path, Request};
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::extract::{FromRequest, Request};
+use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
 use tokio_stream::StreamExt as _;
 use trainyard_http::Site;
-use trainyard_proto::v1::{
-    GetNodeRequest, NodeReservation, ReserveNodeRequest, RetryJobRequest, RetryNodeRequest,
-    TerminateJobRequest, UnreserveNodeRequest,
-};
-use trainyard_shared::health::effective_start;
 
 use crate::auth::session::{check_form, denied};
 use crate::auth::visitor::Visitor;
 use crate::failure::Failure;
-use crate::pages::job::{self, Ids};
-use crate::view::text::href;
 
 /// Fits a 1 MiB job file, which percent-encoding may triple.
 const MAX_FORM: usize = 3 * (1 << 20) + 64 * 1024;
@@ -35,6 +27,11 @@ pub(crate) struct Action {
 }
 
 impl Action {
+    /// All fields that were sent.
+    pub(crate) fn fields(&self) -> &BTreeMap<String, String> {
+        &self.fields
+    }
+
     /// The names of the fields that were sent.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.fields.keys().map(String::as_str)
@@ -86,78 +83,4 @@ async fn read(body: Body) -> Option<Vec<u8>> {
         }
     }
     (length <= MAX_FORM).then_some(form)
-}
-
-/// Cancels a job.
-pub(crate) async fn terminate(Path(ids): Path<Ids>, action: Action) -> Result<Redirect, Failure> {
-    let name = job::name(&ids)?;
-    let back = Redirect::to(&href(&name));
-    let mut client = action.visitor.calls().jobs();
-    client.terminate_job(TerminateJobRequest { name }).await?;
-    Ok(back)
-}
-
-/// Queues a failed job again.
-pub(crate) async fn retry(Path(ids): Path<Ids>, action: Action) -> Result<Redirect, Failure> {
-    let name = job::name(&ids)?;
-    let back = Redirect::to(&href(&name));
-    let mut client = action.visitor.calls().jobs();
-    client.retry_job(RetryJobRequest { name }).await?;
-    Ok(back)
-}
-
-/// Stops new jobs from starting on a node.
-pub(crate) async fn drain(Path(id): Path<String>, action: Action) -> Result<Redirect, Failure> {
-    let name = format!("nodes/{id}");
-    let back = Redirect::to(&href(&name));
-    let reservation = NodeReservation {
-        reason: action.field("reason").trim().to_owned(),
-        ..NodeReservation::default()
-    };
-    let request = ReserveNodeRequest {
-        name,
-        reservation: Some(reservation),
-        ..ReserveNodeRequest::default()
-    };
-    action.visitor.calls().nodes().reserve_node(request).await?;
-    Ok(back)
-}
-
-/// Lets jobs start on a drained node again.
-pub(crate) async fn undrain(Path(id): Path<String>, action: Action) -> Result<Redirect, Failure> {
-    let name = format!("nodes/{id}");
-    let back = Redirect::to(&href(&name));
-    let mut client = action.visitor.calls().nodes();
-    let request = GetNodeRequest { name: name.clone() };
-    let node = client.get_node(request).await?.into_inner();
-    let drains = node.reservations.iter().filter(|kept| is_drain(kept));
-    let order = |kept: &&NodeReservation| (kept.ends_on_release, effective_start(kept).seconds);
-    let Some(drain) = drains.min_by_key(order) else {
-        return Err(Failure::new(
-            StatusCode::CONFLICT,
-            format!("{name} is not drained."),
-        ));
-    };
-    let start_time = drain.start_time;
-    client
-        .unreserve_node(UnreserveNodeRequest { name, start_time })
-        .await?;
-    Ok(back)
-}
-
-/// Whether a reservation excludes all jobs and has no end.
-pub(crate) fn is_drain(kept: &NodeReservation) -> bool {
-    kept.end_time.is_none() && kept.workspace.is_empty()
-}
-
-/// Retries the setup of an unusable node.
-pub(crate) async fn retry_node(
-    Path(id): Path<String>,
-    action: Action,
-) -> Result<Redirect, Failure> {
-    let name = format!("nodes/{id}");
-    let back = Redirect::to(&href(&name));
-    let mut client = action.visitor.calls().nodes();
-    client.retry_node(RetryNodeRequest { name }).await?;
-    Ok(back)
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::header::{REFRESH, RETRY_AFTER};
-use http::{HeaderValue, Method, StatusCode};
+use http::header::{REFERER, REFRESH, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode, Uri};
 use maud::{Html, html};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -15,7 +15,9 @@ use trainyard_http::{Scheduler, Site};
 use crate::auth::visitor::{self, Visitor};
 use crate::view::layout::{self, Page};
 use crate::view::schedulers;
+use crate::view::text::inside;
 use crate::view::text::sentence;
+use crate::view::widgets::posted;
 
 /// Seconds after which a page is loaded again while the schedulers do not answer.
 const RELOAD_S: u16 = 5;
@@ -120,6 +122,8 @@ pub(crate) async fn draw(State(site): State<Site>, request: Request, next: Next)
     let is_page = !request.headers().contains_key("x-part");
     let token = visitor::token(request.headers()).map(str::to_owned);
     let is_get = request.method() == Method::GET;
+    let referrer = request.headers().get(REFERER).filter(|_| !is_get);
+    let referrer = referrer.and_then(|it| it.to_str().ok()?.parse::<Uri>().ok());
     let mut response = next.run(request).await;
     let mut failure = response.extensions_mut().remove::<Failure>();
     if let Some(failure) = &mut failure {
@@ -137,7 +141,12 @@ pub(crate) async fn draw(State(site): State<Site>, request: Request, next: Next)
         section: "",
         watches: &[],
     };
-    let body = failure.body(visitor.schedulers());
+    let form = referrer.as_ref().and_then(Uri::path_and_query);
+    let form = form.map(|address| inside(address.as_str()));
+    let body = html! {
+        (failure.body(visitor.schedulers()))
+        @if let Some(form) = form { p.failure { a href=(form) { "Back to the form" } } (posted(form)) }
+    };
     failure.answer(page.draw(&visitor, &body))
 }
 

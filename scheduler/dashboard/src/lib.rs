@@ -1,14 +1,14 @@
 //! The web dashboard, served under `/ui` on the HTTP port of every scheduler.
 //!
 //! Each page is rendered from the responses of the ordinary gRPC services to the signed-in user,
-//! and each action is one gRPC request. The dashboard makes no decisions and keeps no state except
+//! and so is each action. The dashboard makes no decisions and keeps no state except
 //! a cache of a few seconds, so any scheduler can serve it. Text from users is never treated as
 //! markup, because only [`maud`] writes HTML.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `pages` | One module for each page |
-//! | `actions` | Form posts, such as terminating a job or draining a node |
+//! | `actions` | Reads and checks the forms that pages post |
 //! | `auth` | Sign-in, the session cookie and permissions |
 //! | `data` | gRPC requests and caches that several pages share |
 //! | `view` | The page layout, charts and other shared markup |
@@ -36,6 +36,7 @@ pub fn router(site: Site) -> Router {
     const COMPARE: &str = "/ui/compare/{workspace}/{experiment}";
     const CLUSTER: &str = "/ui/clusters/{workspace}/{cluster}";
     const NODE: &str = "/ui/nodes/{node}";
+    const STORAGE: &str = "/ui/storage/{workspace}/{storage}";
     let of_job = |what: &str| format!("{JOB}/{what}");
     let of_node = |what: &str| format!("{NODE}/{what}");
     Router::new()
@@ -56,9 +57,10 @@ pub fn router(site: Site) -> Router {
         .route("/ui/assets/{name}", get(assets::file))
         .route("/ui/live", get(live::stream))
         .route("/ui/schedulers", get(live::schedulers))
+        .route("/ui/jobs", get(pages::job_list::page))
         .route(
-            "/ui/jobs",
-            get(pages::job_list::page).post(pages::job_list::bulk::act),
+            pages::change::form::ADDRESS,
+            get(pages::change::page).post(pages::change::apply),
         )
         .route(JOB, get(pages::job::page))
         .route(&of_job("follow"), get(pages::job::follow::follow))
@@ -66,14 +68,7 @@ pub fn router(site: Site) -> Router {
         .route(&of_job("search"), get(pages::job::search::search))
         .route(&of_job("file"), get(pages::job::download::download))
         .route(&of_job("gpus"), get(pages::job::resource_usage::gpus))
-        .route(&of_job("hold"), post(pages::job::actions::set_held::<true>))
-        .route(
-            &of_job("release"),
-            post(pages::job::actions::set_held::<false>),
-        )
         .route(&of_job("curves"), get(pages::job::log_metrics::curves))
-        .route(&of_job("terminate"), post(actions::terminate))
-        .route(&of_job("retry"), post(actions::retry))
         .route(COMPARE, get(pages::compare::page))
         .route(
             &format!("{COMPARE}/curves"),
@@ -88,9 +83,9 @@ pub fn router(site: Site) -> Router {
         .route("/ui/nodes", get(pages::nodes::page))
         .route(NODE, get(pages::nodes::one))
         .route(&of_node("metrics"), get(pages::nodes::metrics))
-        .route(&of_node("drain"), post(actions::drain))
-        .route(&of_node("undrain"), post(actions::undrain))
-        .route(&of_node("retry"), post(actions::retry_node))
+        .route(&of_node("drain"), post(pages::nodes::actions::drain))
+        .route(&of_node("undrain"), post(pages::nodes::actions::unreserve))
+        .route(&of_node("retry"), post(pages::nodes::actions::retry))
         .route("/ui/clusters", get(pages::clusters::page))
         .route(CLUSTER, get(pages::clusters::one))
         .route(&format!("{CLUSTER}/hold"), post(pages::clusters::hold))
@@ -99,6 +94,8 @@ pub fn router(site: Site) -> Router {
             post(pages::clusters::release),
         )
         .route("/ui/storage", get(pages::storage::page))
+        .route(STORAGE, get(pages::storage::one))
+        .route(&format!("{STORAGE}/file"), get(pages::storage::download))
         .route("/ui/usage", get(pages::usage::page))
         .route("/ui/usage.csv", get(pages::usage::csv))
         .route("/ui/gpus", get(pages::gpus::page))

@@ -27,6 +27,7 @@ use trainyard_proto::v1::{Cluster, FileServer, JobSetEntry, JobSpec, ParameterSw
 use crate::text::file::with_line_feeds;
 use crate::text::lookalikes;
 use crate::validate::{self, FieldViolation};
+pub use short_keys::with_short_keys;
 use tree::{Position, SyntaxError};
 
 /// Largest file, in bytes.

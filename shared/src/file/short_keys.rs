@@ -3,6 +3,8 @@
 //! Each stands for fields of the job. [`expand`] writes these in their long form, which is then
 //! read like any other.
 
+use serde_json::{Map, Value as Json};
+
 use super::tree::{Entry, Node, Value};
 use crate::job::expansion::with_references;
 use crate::job::requests::{self, Memory};
@@ -43,6 +45,45 @@ pub(super) fn expand(key: &str, node: &Node) -> Result<Vec<Field>, String> {
         "gpus" => Ok(gpus(&requests::gpus(text()?)?, node)),
         _ => Ok(memory(requests::memory(text()?)?)),
     }
+}
+
+/// A job's fields as a job file, with the short key for each field that has the same value.
+#[must_use]
+pub fn with_short_keys(mut fields: Map<String, Json>) -> Json {
+    const SAME: [(&str, &str); 8] = [
+        ("command", COMMAND_LINE),
+        ("eachNode", "customToolkitSettings.eachNode"),
+        ("image", "containerSettings.imageSourceRegistry.image"),
+        ("nodes", "nodeCount"),
+        ("gpus", "resourcesPerNode.gpus"),
+        ("cpus", "resourcesPerNode.cpus"),
+        ("time", "constraints.maxWallClockTime"),
+        ("retries", "constraints.maxRetryCount"),
+    ];
+    let mut file = Map::new();
+    for (key, path) in SAME {
+        let value =
+            take(&mut fields, path).map(|value| match value.as_str().map(duration::parse) {
+                Some(Ok(limit)) if key == "time" => duration::exact(&limit).into(),
+                _ => value,
+            });
+        file.extend(value.map(|value| (key.to_owned(), value)));
+    }
+    file.extend(fields);
+    file.into()
+}
+
+/// Removes a field, and the objects that had only that one.
+fn take(fields: &mut Map<String, Json>, path: &str) -> Option<Json> {
+    let Some((outer, rest)) = path.split_once('.') else {
+        return fields.remove(path);
+    };
+    let inner = fields.get_mut(outer)?.as_object_mut()?;
+    let value = take(inner, rest)?;
+    if inner.is_empty() {
+        fields.remove(outer);
+    }
+    Some(value)
 }
 
 const COMMAND_LINE: &str = "customToolkitSettings.commandLine";

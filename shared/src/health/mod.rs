@@ -24,8 +24,8 @@ pub use clusters::of_clusters;
 use finding::listed;
 pub use finding::{Finding, Severity};
 pub use node::{
-    JOBS_FAIL_ON_GPU, Kind, NODE_TEST_FAILS, Problem, broken_gpus, drain, effective_start,
-    failed_reboot, of_conditions, of_node, reason, silence, takes_jobs,
+    JOBS_FAIL_ON_GPU, Kind, NODE_TEST_FAILS, Problem, broken_gpus, drain, drain_to_end,
+    effective_start, failed_reboot, is_drain, of_conditions, of_node, reason, silence, takes_jobs,
 };
 pub use schedulers::{last_backup, majority_clock, of_schedulers};
 

@@ -381,6 +381,22 @@ pub fn drain<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation>
     })
 }
 
+/// Whether the reservation excludes all jobs until it is removed. A drain can coexist with other
+/// reservations.
+#[must_use]
+pub fn is_drain(kept: &NodeReservation) -> bool {
+    kept.workspace.is_empty() && kept.end_time.is_none()
+}
+
+/// What an undrain removes: a drain that has begun, and never one that is planned for later.
+#[must_use]
+pub fn drain_to_end<'a>(node: &'a Node, now: &Timestamp) -> Option<&'a NodeReservation> {
+    let start = |kept: &NodeReservation| effective_start(kept).seconds;
+    let drains = node.reservations.iter();
+    let begun = drains.filter(|kept| is_drain(kept) && start(kept) <= now.seconds);
+    begun.min_by_key(|kept| (kept.ends_on_release, start(kept)))
+}
+
 /// Whether new jobs can start on the node.
 #[must_use]
 pub fn takes_jobs(node: &Node, now: &Timestamp) -> bool {

@@ -134,6 +134,13 @@ pub fn spec_with_clusters(list: &str) -> JobSpec {
     spec
 }
 
+/// The exception that the job printed when it failed with this error.
+#[must_use]
+pub fn exception(error: &BatchAiError) -> Option<&str> {
+    let found = error.details.iter().find(|it| it.name == "exception");
+    found.map(|it| it.value.as_str())
+}
+
 /// The image of the job's own container, as the job names it.
 #[must_use]
 pub fn image_of(spec: &JobSpec) -> Option<&str> {

@@ -16,6 +16,7 @@ pub mod error_code;
 pub mod expansion;
 pub mod file_pattern;
 pub mod files;
+pub mod first_run;
 pub mod goodput;
 pub mod gpu_links;
 pub mod gpu_sharing;

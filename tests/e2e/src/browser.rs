@@ -82,6 +82,11 @@ impl Browser {
             .map(drop)
     }
 
+    /// Presses the Back button.
+    pub fn back(&self) -> Result<()> {
+        self.call("POST", "/back", &json!({})).map(drop)
+    }
+
     /// Where it is.
     pub fn address(&self) -> Result<String> {
         let address = self.call("GET", "/url", &Value::Null)?;

@@ -1,10 +1,11 @@
-//! The HTTP port of `trainyard dev`: its addresses, and its settings for the first scheduler.
-//! Without `--http` the system chooses a free port, because any port derived from `--port` may
-//! belong to another installation.
+//! The HTTP ports of `trainyard dev`: their addresses, and their settings for the schedulers.
+//! `--http` is for the first scheduler. The system chooses the other ports, because any port that
+//! is derived from `--port` may belong to another installation.
 //!
 //! The configuration that `trainyard-scheduler init` wrote is never changed. A copy that includes
 //! the port is written next to it at each start.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use trainyard_runtime::tls::write_key;
 use super::layout::{CLIENT, Layout};
 use super::{link, ports};
 use crate::api::Api;
+use crate::args::dev_site;
 use crate::error::{Error, cannot};
 
 /// Name of the configuration with the port.
@@ -70,21 +72,22 @@ pub(super) struct Http {
     plain_port: u16,
     /// Set by `--http`, for clients of Batch AI.
     tls_port: Option<u16>,
-    /// Configuration of the first scheduler.
-    pub(super) config: PathBuf,
+    /// The configuration of each scheduler that gets a port, by its ID.
+    pub(super) configs: BTreeMap<u32, PathBuf>,
     client: PathBuf,
 }
 
 impl Http {
     /// Writes the configuration with the HTTP port. `None` if no port should be added.
     pub(super) fn prepare(layout: &Layout, args: &HttpArgs) -> Result<Option<Self>, Error> {
-        let original = layout.scheduler_config(1);
-        let text = crate::input::read_text(&original).map_err(cannot("read", &original))?;
+        let read = |id| {
+            let original = layout.scheduler_config(id);
+            let text = crate::input::read_text(&original).map_err(cannot("read", &original))?;
+            let config = text.parse::<Table>().map_err(cannot("use", &original))?;
+            Ok::<_, Error>((original.with_file_name(CONFIG), config))
+        };
         // An `[http]` table that the user has added stays in effect.
-        let is_configured = text
-            .parse::<Table>()
-            .is_ok_and(|config| config.contains_key("http"));
-        if args.no_http || is_configured && args.http.is_none() {
+        if args.no_http || args.http.is_none() && read(1)?.1.contains_key("http") {
             return Ok(None);
         }
         let plain_port = match args.http {
@@ -100,13 +103,33 @@ impl Http {
         for (_, dir) in &args.shares {
             make_share(dir)?;
         }
-        let text = with_port(&text, plain_port, args).map_err(cannot("use", &original))?;
-        let config = original.with_file_name(CONFIG);
-        fs::write(&config, text).map_err(cannot("write", &config))?;
+        let (mut configs, mut taken) = (BTreeMap::new(), vec![plain_port]);
+        taken.extend(args.http);
+        let storage = dev_site::storage(&layout.client_config());
+        for (id, _) in &layout.members {
+            let (path, mut config) = read(*id)?;
+            if *id == 1 {
+                add_ports(&mut config, plain_port, args);
+            } else if config.contains_key("http") {
+                continue;
+            } else {
+                let mut port = plain_port;
+                while taken.contains(&port) {
+                    port = ports::any_free()?;
+                }
+                taken.push(port);
+                add_port(&mut config, port);
+            }
+            if let (Some(Value::Table(http)), Some(storage)) = (config.get_mut("http"), &storage) {
+                http.insert("first_storage".to_owned(), storage.as_str().into());
+            }
+            fs::write(&path, config.to_string()).map_err(cannot("write", &path))?;
+            configs.insert(*id, path);
+        }
         Ok(Some(Self {
             plain_port,
             tls_port: args.http,
-            config,
+            configs,
             client: layout.data.join("clients").join(CLIENT),
         }))
     }
@@ -184,13 +207,15 @@ fn make_share(dir: &Path) -> Result<(), Error> {
         .map_err(cannot("create", dir))
 }
 
-/// Adds the port and the share bindings to the configuration. Every VM size maps to any node.
-fn with_port(text: &str, plain_port: u16, args: &HttpArgs) -> Result<String, toml::de::Error> {
-    let mut config: Table = text.parse()?;
+fn add_port(config: &mut Table, port: u16) {
+    let http = Table::from_iter([("listen".to_owned(), address(port).into())]);
+    config.insert("http".to_owned(), http.into());
+}
+
+/// Adds the ports and the share bindings to the configuration. Every VM size maps to any node.
+fn add_ports(config: &mut Table, plain_port: u16, args: &HttpArgs) {
     let Some(tls_port) = args.http else {
-        let http = Table::from_iter([("listen".to_owned(), address(plain_port).into())]);
-        config.insert("http".to_owned(), http.into());
-        return Ok(config.to_string());
+        return add_port(config, plain_port);
     };
     let http = Table::from_iter([
         ("listen".to_owned(), address(tls_port).into()),
@@ -216,7 +241,6 @@ fn with_port(text: &str, plain_port: u16, args: &HttpArgs) -> Result<String, tom
     ]);
     config.insert("http".to_owned(), http.into());
     config.insert("batchai".to_owned(), batchai.into());
-    Ok(config.to_string())
 }
 
 #[cfg(test)]
@@ -232,8 +256,8 @@ mod tests {
             images: vec![parse_image("pytorch/pytorch:0.4=host").unwrap()],
         };
         let text = "member_id = 1\n[[members]]\nid = 1\naddress = \"127.0.0.1:7401\"\n";
-        let text = with_port(text, 9, &args);
-        let config: Table = text.unwrap().parse().unwrap();
+        let mut config: Table = text.parse().unwrap();
+        add_ports(&mut config, 9, &args);
         assert_eq!(config["member_id"].as_integer(), Some(1));
         assert_eq!(config["members"].as_array().map(Vec::len), Some(1));
         assert_eq!(config["http"]["tls"].as_bool(), Some(true));

@@ -160,10 +160,8 @@ fn start(
 ) -> Result<(), Error> {
     for (id, _) in &layout.members {
         let name = format!("scheduler-{id}");
-        let config = match http {
-            Some(http) if *id == 1 => http.config.clone(),
-            _ => layout.scheduler_config(*id),
-        };
+        let with_port = http.and_then(|http| http.configs.get(id).cloned());
+        let config = with_port.unwrap_or_else(|| layout.scheduler_config(*id));
         let arguments = vec!["run".into(), "--config".into(), config.into()];
         daemons.push(Daemon::start(plan(layout, name, scheduler, arguments))?);
     }

@@ -127,7 +127,7 @@ pub(super) fn cause(job: &Job) -> &str {
         Some(error) if error.code == ErrorCode::JobTerminated => {
             cancel_reason(job).unwrap_or_default()
         }
-        Some(error) => detail(error, "exception").unwrap_or(&error.code),
+        Some(error) => trainyard_shared::job::accessors::exception(error).unwrap_or(&error.code),
     }
 }
 

@@ -8,7 +8,7 @@ use trainyard_proto::v1::{
     HardwareAction, Node, NodeReservation, PreviewChangeRequest, ReserveNodeRequest,
     UnreserveNodeRequest,
 };
-use trainyard_shared::health::effective_start;
+use trainyard_shared::health::{drain_to_end, effective_start, is_drain};
 use trainyard_shared::text::duration;
 
 use super::drain_wait;
@@ -162,9 +162,7 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
             return change_gpus(api, name, action, &args.gpu, "").await;
         }
         let node = api.get_node(&name).await?;
-        let drains = node.reservations.iter().filter(|kept| is_drain(kept));
-        let order = |kept: &&NodeReservation| (kept.ends_on_release, effective_start(kept).seconds);
-        if let Some(drain) = drains.min_by_key(order) {
+        if let Some(drain) = drain_to_end(&node, &now()) {
             let start_time = drain.start_time;
             let request = UnreserveNodeRequest { name, start_time };
             let (after, mut text) = done("undrained", api.unreserve_node(request).await?);
@@ -177,7 +175,9 @@ pub(crate) async fn undrain(context: &Context, args: &UndrainArgs) -> Result<u8,
             }
             return Ok((after, text));
         }
-        let text = if node.gpu_drains.is_empty() {
+        let text = if node.gpu_drains.is_empty() && node.reservations.iter().any(is_drain) {
+            format!("{name} is not drained; `trainyard node release` removes its later reservation")
+        } else if node.gpu_drains.is_empty() {
             format!("{name} is not drained")
         } else {
             format!("{name} is not drained, but some of its GPUs are; name them with --gpu")
@@ -303,11 +303,6 @@ fn differences(before: Option<&NodeReservation>, after: Option<&NodeReservation>
         &mut found,
     );
     changes::lines(&found)
-}
-
-/// A drain is a reservation with no workspace and no end.
-fn is_drain(kept: &NodeReservation) -> bool {
-    kept.end_time.is_none() && kept.workspace.is_empty()
 }
 
 /// Whether the reservation is a drain that has begun, which `release` leaves.

@@ -5,11 +5,8 @@
 //! run that finds the workspace without its cluster finishes the work.
 
 use tonic::{Code, Status};
-use trainyard_proto::v1::storage_binding::Target;
-use trainyard_proto::v1::{
-    AutoScaleSettings, ListWorkspacesRequest, ScaleSettings, StorageBinding, Workspace,
-};
-use trainyard_shared::validate::MAX_NODES;
+use trainyard_proto::v1::{ListWorkspacesRequest, Workspace};
+use trainyard_shared::job::first_run::{self, DEFAULT, STORAGE, WORKSPACE};
 
 use super::args::RunArgs;
 use super::scope;
@@ -19,13 +16,6 @@ use crate::args::{defaults, dev_site};
 use crate::error::Error;
 use crate::output::console::note;
 use crate::output::text::count;
-
-/// Name of the workspace and of the cluster.
-const DEFAULT: &str = "default";
-/// Resource name of the workspace.
-const WORKSPACE: &str = "workspaces/default";
-/// Name of the workspace's storage under `trainyard dev`.
-const STORAGE: &str = "files";
 
 /// Creates what the site lacks. Does nothing if the user has selected another workspace or cluster,
 /// or if the site has another workspace.
@@ -61,14 +51,7 @@ pub(super) async fn prepare(api: &Api, args: &RunArgs) -> Result<(), Error> {
 
 async fn create_workspace(api: &Api) -> Result<(), Error> {
     let storage = defaults::path().and_then(dev_site::storage);
-    let binding = storage.iter().map(|directory| StorageBinding {
-        share: STORAGE.to_owned(),
-        target: Some(Target::HostPath(directory.clone())),
-    });
-    let workspace = Workspace {
-        storage_bindings: binding.collect(),
-        ..Workspace::default()
-    };
+    let workspace = first_run::workspace(storage.as_deref());
     if is_new(api.add_workspace(DEFAULT, workspace).await)? {
         let storage = storage.map(|directory| format!(" with the storage {STORAGE} ({directory})"));
         note(&format!(
@@ -80,16 +63,8 @@ async fn create_workspace(api: &Api) -> Result<(), Error> {
 }
 
 async fn create_cluster(api: &Api) -> Result<(), Error> {
-    // A cluster's maximum counts against quotas, so it is no larger than the site.
-    let nodes = u32::try_from(api.all_nodes("").await?.len());
-    let nodes = nodes.unwrap_or(MAX_NODES).clamp(1, MAX_NODES);
-    let scale = ScaleSettings {
-        manual: None,
-        auto_scale: Some(AutoScaleSettings {
-            maximum_node_count: nodes,
-            ..AutoScaleSettings::default()
-        }),
-    };
+    let scale = first_run::scale(api.all_nodes("").await?.len());
+    let nodes = scale.auto_scale.map_or(0, |it| it.maximum_node_count);
     if is_new(api.add_cluster(WORKSPACE, DEFAULT, scale).await)? {
         note(&format!(
             "trainyard: created the cluster {DEFAULT}, which auto-scales up to {}",

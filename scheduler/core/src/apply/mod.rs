@@ -150,6 +150,7 @@ impl State {
             Kind::ResumeUser(c) => self.resume_user(context, &c.name),
             Kind::CreateToken(c) => self.create_token(context, c),
             Kind::DeleteToken(c) => self.delete_token(c),
+            Kind::EndSession(c) => self.end_session(context, c),
             Kind::CreateInvitation(c) => self.create_invitation(context, c),
             Kind::DeleteInvitations(c) => self.delete_invitations(c),
             Kind::Login(c) => self.login(context, c),

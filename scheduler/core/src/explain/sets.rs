@@ -58,7 +58,14 @@ impl State {
             );
             return Some(waits_for(
                 Some(&other),
-                format!("{id} of its set has failed"),
+                format!(
+                    "{id} of its set {}",
+                    if trainyard_shared::job::accessors::is_cancelled(&other) {
+                        "was cancelled"
+                    } else {
+                        "has failed"
+                    }
+                ),
                 &remedy,
             ));
         }

@@ -99,6 +99,8 @@ impl State {
                 Some(job) if succeeded => {
                     add(&mut found.succeeded, &job);
                 }
+                // As in the job list, the continuation stands for it.
+                Some(job) if !job.continued_by.is_empty() => {}
                 Some(job) if is_cancelled(&job) => found.cancelled_count += 1,
                 Some(job) => {
                     found.failed_count += 1;

@@ -8,6 +8,7 @@
 use prost_types::Timestamp;
 use trainyard_proto::v1::{Cluster, Node, NodeReservation};
 use trainyard_shared::health::effective_start;
+pub(crate) use trainyard_shared::health::is_drain;
 
 use crate::model::time;
 use crate::rules::teams;
@@ -80,12 +81,6 @@ pub(crate) fn must_leave(node: &Node, workspace: &str, now: &Timestamp) -> bool 
         let deadline = kept.deadline.as_ref();
         deadline.is_some_and(|deadline| time::passed(deadline, now))
     })
-}
-
-/// Whether the reservation excludes all jobs until it is removed. A drain can coexist with other
-/// reservations.
-pub(crate) fn is_drain(kept: &NodeReservation) -> bool {
-    kept.workspace.is_empty() && kept.end_time.is_none()
 }
 
 /// The reason of a drain that is ordered a second time, as when a rack with one broken node is

@@ -99,6 +99,11 @@ impl Access {
         self.tokens.insert(name, kept);
     }
 
+    /// The token with this resource name.
+    pub(crate) fn token_mut(&mut self, name: &str) -> Option<&mut ApiToken> {
+        self.tokens.get_mut(name)
+    }
+
     /// Stores when these tokens were last used.
     pub(crate) fn record_uses(&mut self, used: &[Token]) {
         for report in used {

@@ -34,6 +34,7 @@ fn token(w: &mut World, name: &str, hash: u8, end: i64, by_user: bool) -> Result
                 ..Token::default()
             }),
             hash: vec![hash],
+            ..Default::default()
         }),
         by_user,
     }))
@@ -45,6 +46,42 @@ fn delete(name: &str) -> store::Delete {
         name: name.into(),
         ..store::Delete::default()
     }
+}
+
+#[test]
+fn an_ended_session_never_comes_back_and_its_token_stays() {
+    let mut w = World::new(1, 4);
+    w.now = 1_000;
+    user(&mut w, "ann").unwrap();
+    token(&mut w, "users/ann/tokens/a", 1, 90_000, false).unwrap();
+    let ns = |seconds: i64| seconds * 1_000_000_000;
+    let end = |w: &mut World, seconds| {
+        let command = store::EndSession {
+            token: "users/ann/tokens/a".into(),
+            expiry_nanos: ns(seconds),
+        };
+        w.apply(Kind::EndSession(command)).reply.unwrap();
+    };
+    end(&mut w, 5_000);
+    end(&mut w, 5_000);
+    let has_ended = |w: &World, seconds| w.state.has_ended_session("a", ns(seconds));
+    assert_eq!(
+        [4_999, 5_000, 5_001].map(|it| has_ended(&w, it)),
+        [false, true, false]
+    );
+
+    (6_000..6_100).for_each(|seconds| end(&mut w, seconds));
+    let size = |w: &World| w.state.to_snapshot().len();
+    let full = size(&w);
+    (6_100..6_200).for_each(|seconds| end(&mut w, seconds));
+    assert!(size(&w) < full + 50, "the records are bounded");
+    assert!((6_000..6_200).chain([5_000]).all(|it| has_ended(&w, it)));
+    assert!(!has_ended(&w, 6_200));
+    assert_eq!(w.state.token_holder("a", &[1], &at(2_000)), Ok("ann"));
+    assert_eq!(
+        State::from_snapshot(&w.state.to_snapshot()).unwrap(),
+        w.state
+    );
 }
 
 #[test]

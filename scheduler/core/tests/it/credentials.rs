@@ -113,6 +113,7 @@ fn create_token(w: &mut World, by: &Caller, user: &str, id: &str, limits: Token)
     let token = Some(store::ApiToken {
         token,
         hash: HASH.into(),
+        ..Default::default()
     });
     let by_user = false;
     ask(

@@ -32,6 +32,14 @@ const GUARDED: &[(&str, Feature)] = &[
         ".trainyard.v1.AttemptNodeStatus.has_reset_output",
         Feature::SHORT_JOBS,
     ),
+    (
+        ".trainyard.store.v1.ApiToken.ended_sessions",
+        Feature::ENDED_SESSIONS,
+    ),
+    (
+        ".trainyard.store.v1.ApiToken.sessions_ended_through",
+        Feature::ENDED_SESSIONS,
+    ),
     (".trainyard.v1.Job.continued_by", Feature::SUCCESSORS),
     (".trainyard.v1.Job.hold_reason", Feature::CHANGE_REASONS),
     (

@@ -23,15 +23,6 @@ pub struct SingleSignOn {
 /// How handlers receive it.
 pub(crate) type Offered = Option<Extension<SingleSignOn>>;
 
-/// The address if it is one of our pages, else the first page.
-pub(crate) fn inside(next: &str) -> &str {
-    let is_page = next
-        .strip_prefix("/ui")
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
-    let is_plain = next.bytes().all(|byte| (0x21..0x7f).contains(&byte)) && !next.contains('\\');
-    if is_page && is_plain { next } else { "/ui" }
-}
-
 /// The form, with the reason why it is shown.
 pub(crate) fn page(
     status: StatusCode,

@@ -2,17 +2,17 @@
 //! redirect removes it from the address bar. No other page may send a browser here, or it could
 //! sign the user in to an account of its choice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use http::header::{HOST, SET_COOKIE};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use tonic::{Code, Status};
 use trainyard_http::Site;
 
 use crate::auth::form::{Offered, page};
-use crate::auth::visitor::{Visitor, cookies, fits, link_cookie};
+use crate::auth::visitor::{Visitor, cookies, fits, link_cookie, own_port};
 use crate::failure::Failure;
 
 /// Starts a session and redirects to the overview.
@@ -60,12 +60,18 @@ pub(crate) async fn sign_in(
             let value =
                 format!("{session}; Path=/ui; HttpOnly; SameSite=Strict; Max-Age=86400{secure}");
             let mut response = Redirect::to("/ui").into_response();
-            set_cookie(&mut response, &headers, &value);
+            // The other schedulers of `trainyard dev` are on the same host.
+            let others = site.schedulers().await.into_iter();
+            let others = others.filter_map(|it| it.dashboard.parse::<Uri>().ok()?.port_u16());
+            let others = others.filter(|_| is_loopback(&headers));
+            for port in BTreeSet::from_iter(others.chain([own_port(&headers)])) {
+                set_cookie(&mut response, port, &value);
+            }
             response
         }
         Err(status) if status.code() == Code::Unauthenticated => refuse(
             StatusCode::UNAUTHORIZED,
-            "This link is incomplete or no longer valid. Open the latest link, or sign in with a token.",
+            "This link is incomplete or has expired, or you have signed out of it. Open a newer link, or sign in with a token.",
         ),
         Err(status) => Failure::from(status).into_response(),
     }
@@ -73,13 +79,14 @@ pub(crate) async fn sign_in(
 
 /// Removes the cookie of a link, if the request has one.
 pub(super) fn end_session(response: &mut Response, headers: &HeaderMap) {
-    if cookies(headers, &link_cookie(headers)).next().is_some() {
-        set_cookie(response, headers, "; Path=/ui; Max-Age=0");
+    let port = own_port(headers);
+    if cookies(headers, &link_cookie(port)).next().is_some() {
+        set_cookie(response, port, "; Path=/ui; Max-Age=0");
     }
 }
 
-fn set_cookie(response: &mut Response, headers: &HeaderMap, value: &str) {
-    if let Ok(cookie) = HeaderValue::from_str(&format!("{}={value}", link_cookie(headers))) {
+fn set_cookie(response: &mut Response, port: u16, value: &str) {
+    if let Ok(cookie) = HeaderValue::from_str(&format!("{}={value}", link_cookie(port))) {
         response.headers_mut().append(SET_COOKIE, cookie);
     }
 }

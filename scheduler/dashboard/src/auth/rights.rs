@@ -83,7 +83,12 @@ impl Rights {
         submitter == self.user || self.include(Role::Owner, workspace_of(job))
     }
 
-    /// Whether the visitor may retry this job.
+    /// Whether the visitor may delete this job, or change its time limit while it runs.
+    pub(crate) fn delete(&self, job: &str, submitter: &str) -> bool {
+        self.retry(job, submitter) || self.include(Role::Owner, workspace_of(job))
+    }
+
+    /// Whether the visitor may retry, hold or change this job, or remove its files.
     pub(crate) fn retry(&self, job: &str, submitter: &str) -> bool {
         submitter == self.user && self.submit(workspace_of(job)) || self.operate()
     }

@@ -2,10 +2,11 @@
 //!
 //! The cookie contains a short session that the API refuses, and never the token: browsers send
 //! cookies to every port of a host. It is also hidden from scripts (`HttpOnly`), from other sites
-//! (`SameSite=Strict`) and from unencrypted connections (`Secure`). Revoking the token ends the
-//! session. Schedulers store no sessions.
+//! (`SameSite=Strict`) and from unencrypted connections (`Secure`). Signing out ends the
+//! session on all schedulers, and so does revoking the token.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Form;
 use axum::extract::{FromRequestParts, Query, State};
@@ -15,12 +16,17 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use tonic::{Code, Status};
 use trainyard_http::Site;
+use trainyard_proto::v1::EndSessionRequest;
 
-use crate::auth::form::{Offered, inside, page};
-use crate::auth::single_sign_on::end_session;
-use crate::auth::visitor::{NAME, SECRET, Visitor, fits, secret, token};
+use crate::auth::form::{Offered, page};
+use crate::auth::single_sign_on::delete_own_token;
+use crate::auth::visitor::{NAME, SECRET, Visitor, fits, secret, token, tokens};
 use crate::failure::Failure;
 use crate::view::text::address;
+use crate::view::text::inside;
+
+/// How long a sign-out waits for the schedulers.
+const SIGN_OUT_WAIT: Duration = Duration::from_secs(10);
 
 impl FromRequestParts<Site> for Visitor {
     type Rejection = Response;
@@ -102,9 +108,13 @@ pub(crate) async fn form(
     offered: Offered,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Response {
-    let why = query.contains_key("why").then_some(match offered {
-        Some(_) => "Your session is no longer valid. Sign in again.",
-        None => "Your session has ended, or your token is no longer valid. Sign in again.",
+    let why = query.get("why").map(|why| match (why.as_str(), offered) {
+        ("unconfirmed", _) => {
+            "You are signed out in this browser, but the schedulers have not confirmed it. A copy of your session may work for up to \
+             eight hours. To end it now, delete its token with `trainyard token delete`."
+        }
+        (_, Some(_)) => "Your session is no longer valid. Sign in again.",
+        (_, None) => "Your session has ended, or your token is no longer valid. Sign in again.",
     });
     let next = query.get("next").map_or("", String::as_str);
     page(StatusCode::OK, next, why, offered)
@@ -147,22 +157,40 @@ pub(crate) async fn sign_in(
     response
 }
 
-/// Removes the cookie, even if its token is no longer valid or the schedulers do not respond.
+/// Ends the session. Removes the cookie even if the schedulers do not respond, and then says so.
 pub(crate) async fn sign_out(
     State(site): State<Site>,
-    offered: Offered,
     headers: HeaderMap,
     Form(form): Form<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
-    let mut response = Redirect::to("/ui/sign-in").into_response();
-    if let Some(token) = token(&headers) {
-        check_form(&secret(token), &headers, &form)?;
-        if offered.is_some() {
-            end_session(&site, token).await;
+    let Some(token) = token(&headers) else {
+        return Ok(Redirect::to("/ui/sign-in").into_response());
+    };
+    check_form(&secret(token), &headers, &form)?;
+    let mut next = "/ui/sign-in";
+    for session in tokens(&headers) {
+        let ended = tokio::time::timeout(SIGN_OUT_WAIT, end(&site, session)).await;
+        let is_over = |status: &Status| status.code() == Code::Unauthenticated;
+        if !ended.is_ok_and(|ended| ended.as_ref().err().is_none_or(is_over)) {
+            next = "/ui/sign-in?why=unconfirmed";
         }
-        set_cookie(&mut response, &headers, "", "; Max-Age=0");
     }
+    let mut response = Redirect::to(next).into_response();
+    set_cookie(&mut response, &headers, "", "; Max-Age=0");
     Ok(response)
+}
+
+async fn end(site: &Site, session: &str) -> Result<(), Status> {
+    let user = site.visitor(session).await?;
+    if !delete_own_token(&user, session).await {
+        let session = session.to_owned();
+        (user
+            .calls()
+            .access()
+            .end_session(EndSessionRequest { session }))
+        .await?;
+    }
+    Ok(())
 }
 
 /// Sets the session cookie. It is `Secure` unless the form's origin is plain HTTP.

@@ -14,15 +14,16 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use maud::html;
 use tonic::{Code, Status};
 use trainyard_grpc::login_service_client::LoginServiceClient;
-use trainyard_http::Site;
+use trainyard_http::{Site, User};
 use trainyard_proto::v1::{
     DeleteTokenRequest, FinishSingleSignOnRequest, ListTokensRequest, LoginRequest,
-    StartSingleSignOnRequest,
+    StartSingleSignOnRequest, Token,
 };
 
-use crate::auth::form::{Offered, START, inside, page};
+use crate::auth::form::{Offered, START, page};
 use crate::auth::visitor::{NAME, cookies};
 use crate::view::layout;
+use crate::view::text::inside;
 
 /// Where the provider sends the browser.
 pub(crate) const CALLBACK: &str = "/ui/sso/callback";
@@ -33,8 +34,8 @@ const MAX_NEXT: usize = 1_000;
 /// How often, and at what intervals, a leader is looked for.
 const TRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a sign-out waits for the schedulers.
-const SIGN_OUT_WAIT: Duration = Duration::from_secs(5);
+/// The description of the token behind a session. No one ever sees that token.
+const DESCRIPTION: &str = "dashboard";
 
 /// Whether the browser uses HTTPS, to this port or to a proxy.
 fn is_secure(offered: Offered, headers: &HeaderMap) -> bool {
@@ -128,7 +129,7 @@ async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<Strin
     let finished = client.finish_single_sign_on(request).await?;
     let request = LoginRequest {
         proof: finished.into_inner().proof,
-        description: "dashboard".to_owned(),
+        description: DESCRIPTION.to_owned(),
         ..LoginRequest::default()
     };
     let mut tries = 1;
@@ -149,26 +150,24 @@ async fn finish(site: &Site, request: FinishSingleSignOnRequest) -> Result<Strin
     }
 }
 
-/// Revokes the token if it is a single sign-on session. A token that the user pasted may be in use
-/// elsewhere.
-pub(crate) async fn end_session(site: &Site, token: &str) {
-    let end = async {
-        let user = site.visitor(token).await?;
-        let mut client = user.calls().access();
-        let parent = format!("users/{}", user.name());
-        let id = token.split('_').nth(1).unwrap_or_default();
-        let name = format!("{parent}/tokens/{id}");
-        let request = ListTokensRequest {
-            parent,
-            ..ListTokensRequest::default()
-        };
-        let tokens = client.list_tokens(request).await?.into_inner().tokens;
-        if tokens.iter().any(|it| it.name == name && it.single_sign_on) {
-            client.delete_token(DeleteTokenRequest { name }).await?;
-        }
-        Ok::<_, Status>(())
+/// Deletes the token if it was made only for this session, and returns whether it has. A token that
+/// the user pasted may be in use elsewhere.
+pub(crate) async fn delete_own_token(user: &User, session: &str) -> bool {
+    let mut client = user.calls().access();
+    let parent = format!("users/{}", user.name());
+    let name = format!(
+        "{parent}/tokens/{}",
+        session.split('_').nth(1).unwrap_or_default()
+    );
+    let request = ListTokensRequest {
+        parent,
+        ..ListTokensRequest::default()
     };
-    // Signing out must also work while the schedulers do not. The token then expires with its
-    // session.
-    let _ = tokio::time::timeout(SIGN_OUT_WAIT, end).await;
+    let listed = client.list_tokens(request).await;
+    let is_own = |it: &Token| it.name == name && it.single_sign_on && it.description == DESCRIPTION;
+    listed.is_ok_and(|listed| listed.get_ref().tokens.iter().any(is_own))
+        && client
+            .delete_token(DeleteTokenRequest { name })
+            .await
+            .is_ok()
 }

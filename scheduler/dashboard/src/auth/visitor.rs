@@ -67,29 +67,38 @@ impl Visitor {
     }
 }
 
-/// The session in the cookie.
-pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+/// The sessions in the cookies. The first one counts.
+pub(crate) fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let first = |name: &str| cookies(headers, name).find(|token| fits(token));
-    first(&link_cookie(headers)).or_else(|| first(NAME))
+    [first(&link_cookie(own_port(headers))), first(NAME)]
+        .into_iter()
+        .flatten()
+}
+
+/// The session of the request.
+pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
+    tokens(headers).next()
 }
 
 /// Name of the cookie that a sign-in link sets. Browsers share cookies between the ports of a host,
 /// so the name contains the port: installations on one host then keep their own sessions.
-pub(crate) fn link_cookie(headers: &HeaderMap) -> String {
-    let host = headers
-        .get(http::header::HOST)
-        .and_then(|host| host.to_str().ok());
-    let port = host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
-    format!("{NAME}-{}", port.unwrap_or_default())
+pub(crate) fn link_cookie(port: u16) -> String {
+    format!("{NAME}-{port}")
 }
 
-/// The values of the cookies with this name.
+/// The port that the browser has asked for; 0 if it is the scheme's default.
+pub(crate) fn own_port(headers: &HeaderMap) -> u16 {
+    let host = headers.get(http::header::HOST);
+    let port = host.and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse().ok());
+    port.unwrap_or_default()
+}
+
+/// The values of the cookies with this name. Those of other applications can have any bytes.
 pub(crate) fn cookies<'a>(headers: &'a HeaderMap, wanted: &str) -> impl Iterator<Item = &'a str> {
     let cookies = headers.get_all(COOKIE).iter();
     cookies
-        .filter_map(|cookies| cookies.to_str().ok())
-        .flat_map(|cookies| cookies.split(';'))
-        .filter_map(|cookie| cookie.trim().split_once('='))
+        .flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'))
+        .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
         .filter(move |(name, _)| *name == wanted)
         .map(|(_, value)| value)
 }

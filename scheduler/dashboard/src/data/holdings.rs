@@ -1,13 +1,13 @@
 //! Who holds which GPUs, and whether they work. An idle GPU is one at 0 % utilisation, as in
 //! `trainyard usage gpus`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use prost_types::Timestamp;
 use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{
-    AllocatedGpu, GpuAllocation, ListGpuAllocationsRequest, ListJobsRequest,
+    AllocatedGpu, GpuAllocation, ListGpuAllocationsRequest, ListJobsRequest, Node,
 };
 use trainyard_shared::job::stall;
 
@@ -24,6 +24,8 @@ pub(crate) struct Holding {
     pub(crate) allocation: GpuAllocation,
     /// When the job last made progress, if it is stalled.
     pub(crate) stalled_since: Option<Timestamp>,
+    /// Whether one of its nodes does not respond, so that no one knows if it runs.
+    pub(crate) is_silent: bool,
     pub(crate) totals: Totals,
 }
 
@@ -85,6 +87,7 @@ impl Holding {
         Self {
             allocation,
             stalled_since,
+            is_silent: false,
             totals,
         }
     }
@@ -123,6 +126,15 @@ pub(crate) async fn list(calls: &Calls, workspace: &str) -> Result<Vec<Holding>,
     holdings
         .sort_by_key(|it| std::cmp::Reverse((it.totals.idle + it.totals.stalled, it.totals.gpus)));
     Ok(holdings)
+}
+
+/// Marks the jobs that have a silent node.
+pub(crate) fn mark_silent(holdings: &mut [Holding], nodes: &[Node]) {
+    let silent = nodes.iter().filter(|node| node.silent_since.is_some());
+    let silent: HashSet<&str> = silent.map(|node| node.name.as_str()).collect();
+    for holding in holdings {
+        holding.is_silent = (holding.allocation.gpus.iter()).any(|gpu| silent.contains(&*gpu.node));
+    }
 }
 
 async fn allocations(calls: &Calls, workspace: &str) -> Result<Vec<GpuAllocation>, Status> {

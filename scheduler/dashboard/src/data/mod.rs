@@ -3,4 +3,5 @@
 pub(crate) mod calls;
 pub(crate) mod holdings;
 pub(crate) mod search;
+pub(crate) mod storage_files;
 pub(crate) mod waiting;

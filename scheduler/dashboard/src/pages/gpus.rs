@@ -8,13 +8,14 @@ use maud::{Html, html};
 use prost_types::Timestamp;
 
 use crate::auth::visitor::Visitor;
+use crate::data::calls;
 use crate::data::holdings::{self, Holding, Totals};
 use crate::failure::Failure;
+use crate::pages::change::form as change;
+use crate::pages::change::verb::Verb;
 use crate::view::layout::Page;
-use crate::view::text::{
-    address, count, href, last, length, link, link_below, now, number, seconds,
-};
-use crate::view::widgets::{bar, button};
+use crate::view::text::{address, count, length, link, link_below, now, number, seconds};
+use crate::view::widgets::bar;
 
 /// Jobs on the page.
 const JOBS: usize = 200;
@@ -25,7 +26,9 @@ pub(crate) async fn page(
     visitor: Visitor,
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, Failure> {
-    let all = holdings::list(&visitor.calls(), "").await?;
+    let calls = visitor.calls();
+    let (mut all, nodes) = tokio::try_join!(holdings::list(&calls, ""), calls::nodes(&calls))?;
+    holdings::mark_silent(&mut all, &nodes);
     let value = |name: &str| query.get(name).map_or("", String::as_str);
     let (user, only_idle) = (value("user"), value("show") == "idle");
     let of_user = all
@@ -120,7 +123,9 @@ fn status(holding: &Holding, now: &Timestamp) -> Html {
         @if let Some(since) = &holding.stalled_since {
             span.tag.bad { "stalled for " (length(seconds(since, now))) } " "
         }
-        @if let Some(idle) = holding.idle_seconds() {
+        @if holding.is_silent {
+            span.tag.bad { "its node is silent" }
+        } @else if let Some(idle) = holding.idle_seconds() {
             span.tag.warn { (number(totals.idle)) " idle for " (length(idle)) }
         } @else if holding.stalled_since.is_none() {
             span.state.running { "running" }
@@ -157,8 +162,7 @@ fn terminate(visitor: &Visitor, holding: &Holding) -> Html {
     let (job, user) = (&holding.allocation.job, &holding.allocation.user);
     html! {
         @if holding.is_wasteful() && visitor.rights().end(job, user) {
-            @let question = format!("Cancel {} of {user}?", last(job));
-            (button(visitor, &format!("{}/terminate", href(job)), "Cancel job", Some(&question)))
+            a.button href=(change::address_for_job(Verb::Cancel, job)) { "Cancel job…" }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! One module for each page of the dashboard.
 
+pub(crate) mod change;
 pub(crate) mod clusters;
 pub(crate) mod compare;
 pub(crate) mod events;
@@ -13,3 +14,5 @@ pub(crate) mod storage;
 pub(crate) mod submit;
 pub(crate) mod usage;
 pub(crate) mod workspaces;
+
+pub use submit::FirstStorage;

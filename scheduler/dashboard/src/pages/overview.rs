@@ -9,8 +9,9 @@ use axum::response::Response;
 use maud::{Html, html};
 use prost_types::Timestamp;
 use tonic::Status;
-use trainyard_proto::v1::{FinishedJob, ListFinishedJobsResponse, Node, Usage};
+use trainyard_proto::v1::{BatchAiError, FinishedJob, ListFinishedJobsResponse, Node, Usage};
 use trainyard_shared::health::{self, Finding, Severity};
+use trainyard_shared::job::accessors::exception;
 
 use crate::auth::visitor::Visitor;
 use crate::data::calls;
@@ -77,7 +78,10 @@ pub(crate) async fn page(
         )
     };
     let (state, activity) = tokio::join!(Box::pin(state), Box::pin(activity));
-    let (members, nodes, clusters, queues, usages, held, pause) = state;
+    let (members, nodes, clusters, queues, usages, mut held, pause) = state;
+    if let (Ok(held), Ok(nodes)) = (&mut held, &nodes) {
+        holdings::mark_silent(held, nodes);
+    }
     let (reasons, waits, own, finished, node_events, history) = activity;
     if let Err(status) = &nodes
         && schedulers::is_leaderless(visitor.schedulers())
@@ -102,7 +106,7 @@ pub(crate) async fn page(
     let body = html! {
         div.title { h1 { "Overview" } span.space {} (period.tabs()) }
         div.summary {
-            (linked_card("gpus", "GPUs", ("/ui/nodes", "Node map"), &gpus, |(nodes, held)| gpu_counts(nodes, held, &now)))
+            (linked_card("gpus", "GPUs", ("/ui/nodes", "Node map"), &gpus, |(nodes, held)| gpu_counts(nodes, held, reads_site, &now)))
             (linked_card("jobs", "Jobs", ("/ui/jobs", "All jobs"), &usages, |usages| job_counts(usages, waits.as_ref().ok(), &now)))
             (linked_card("attention", "Needs attention", problems, &found, |found| attention(found, holders, is_empty, &now)))
         }
@@ -117,7 +121,7 @@ pub(crate) async fn page(
                 (card("failed", &format!("Finished in the last {}", period.label), &finished, |it| finished_jobs(it, "", &now)))
                 (restarts(&finished, period, &now))
                 (linked_card("events", if reads_site { "Recent node events" } else { "Recent events" }, ("/ui/events", "All events"), &node_events, |it| events::brief(it, &now)))
-                (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, queues.as_ref().ok())))
+                (linked_card("clusters", "Clusters", ("/ui/clusters", "All clusters"), &clusters, |it| clusters::brief(it, &clusters::NodeCounts::of(gpus.as_ref().map_or(&[], |(nodes, _)| nodes), &now), queues.as_ref().ok())))
             }
         }
     };
@@ -129,7 +133,7 @@ pub(crate) async fn page(
     Ok(page.draw(&visitor, &body))
 }
 
-fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Html {
+fn gpu_counts(nodes: &[Node], held: &Totals, reads_site: bool, now: &Timestamp) -> Html {
     let mut gpus = Gpus::default();
     for node in nodes {
         gpus.add(node, now);
@@ -170,6 +174,7 @@ fn gpu_counts(nodes: &[Node], held: &Totals, now: &Timestamp) -> Html {
         }
         p.quiet {
             (count(nodes.len() as u64, "node"))
+            @if !reads_site { " in your clusters. Free nodes that they could add are not counted" }
             @if let Some(percent) = held.percent() { " · " (percent) " % mean utilisation of held GPUs" @if hidden > 0 { " that you can see" } }
         }
     }
@@ -289,7 +294,7 @@ pub(crate) fn finished_jobs(
                 @if job.attempts > 1 { " " span.tag.warn { (count(job.attempts.into(), "attempt")) } }
                 @if job.other_failures > 0 { " " span.tag.bad { "and " (number(job.other_failures.into())) " more of its array" } }
                 @if let Some(address) = comparison(job) { " " a.tag href=(address) { "compare the array" } }
-                @if let Some(error) = job.error.as_ref().filter(|_| state == "failed") { div.place { (cut(gist(&error.message), CAUSE)) } }
+                @if let Some(error) = job.error.as_ref().filter(|_| state == "failed") { div.place { (cut(gist(error), CAUSE)) } }
             }
             td.wide.quiet.user { (job.user) }
             td.number.quiet { (ago(job.end_time.as_ref(), now)) }
@@ -317,7 +322,7 @@ fn restarts(
                     td { (job_badge(&job.state)) }
                     td.name {
                         (link_below(&job.job)) " " span.tag.warn { (count(job.restarts.into(), "restart")) }
-                        @if let Some(error) = &job.error { div.place { (cut(gist(&error.message), CAUSE)) } }
+                        @if let Some(error) = &job.error { div.place { (cut(gist(error), CAUSE)) } }
                     }
                     td.wide.quiet.user { (job.user) }
                     td.number.quiet { (ago(job.time.as_ref(), now)) }
@@ -330,14 +335,13 @@ fn restarts(
     )
 }
 
-/// The line of the job's output that an error quotes, or else the whole message.
-fn gist(message: &str) -> &str {
-    let quote = ["It failed with `", "It printed `"]
-        .iter()
-        .find_map(|lead| message.split_once(lead));
-    quote
-        .and_then(|(_, rest)| rest.split('`').next())
-        .unwrap_or(message)
+/// The exception or other line of the job's output that an error quotes, or else its message.
+fn gist(error: &BatchAiError) -> &str {
+    let printed = || {
+        let (_, rest) = error.message.split_once("It printed `")?;
+        Some(rest.rsplit_once("`, which usually means")?.0)
+    };
+    exception(error).or_else(printed).unwrap_or(&error.message)
 }
 
 fn comparison(job: &FinishedJob) -> Option<String> {

@@ -120,6 +120,7 @@ pub(crate) async fn one(
     let activity = async {
         let month = (month_start(now.seconds), now.seconds + 1);
         tokio::join!(
+            calls::nodes(&calls),
             calls::usages(&calls, &name),
             calls::queue_lengths(&calls),
             holdings::list(&calls, &name),
@@ -130,7 +131,7 @@ pub(crate) async fn one(
     };
     let (settings, activity) = tokio::join!(Box::pin(settings), Box::pin(activity));
     let (all_experiments, all_members, quota, all_clusters) = settings;
-    let (usages, queues, held, month, finished, history) = activity;
+    let (nodes, usages, queues, held, month, finished, history) = activity;
     let idle = held.as_ref().ok().map(|held| Totals::of(held).idle);
     // These tables would otherwise show that no one holds a GPU.
     let all_experiments = held.as_ref().map_err(Status::clone).and(all_experiments);
@@ -160,7 +161,7 @@ pub(crate) async fn one(
                     @if let Ok(quota) = &quota { (user_limits(quota)) }
                 }))
                 section.card #share data-part { h2 { "Share" } (share(&workspace)) }
-                (card("clusters", "Clusters", &all_clusters, |it| clusters::brief(&it.get_ref().clusters, queues.as_ref().ok())))
+                (card("clusters", "Clusters", &all_clusters, |it| clusters::brief(&it.get_ref().clusters, &clusters::NodeCounts::of(nodes.as_deref().unwrap_or_default(), &now), queues.as_ref().ok())))
                 section.card #storage data-part {
                     header { h2 { "Bound storage" } a href=(address("/ui/storage", &[("workspace", &id)])) { "File servers" } }
                     (storage::bindings(std::slice::from_ref(&workspace), false))

@@ -2,9 +2,10 @@
 
 use maud::{Html, html};
 use prost_types::Timestamp;
-use trainyard_proto::v1::{ExecutionState, Job};
+use trainyard_proto::v1::{ExecutionState, Job, JobSpec, SchedulingPriority};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::error_code::ErrorCode;
+use trainyard_shared::limits::{DEFAULT_WALL_CLOCK_S, UNLIMITED_TIME_S};
 
 use crate::view::text::{count, length, seconds};
 
@@ -31,6 +32,28 @@ pub(crate) fn badge_of(word: &str) -> Html {
 pub(crate) fn cluster(job: &Job) -> &str {
     let cluster = job.spec.as_ref().and_then(|spec| spec.cluster.as_ref());
     cluster.map_or("", |cluster| &cluster.id)
+}
+
+/// The job's priority as a word.
+pub(crate) fn priority(job: &Job) -> &'static str {
+    match job.spec.as_ref().map(JobSpec::scheduling_priority) {
+        Some(SchedulingPriority::Low) => "low",
+        Some(SchedulingPriority::High) => "high",
+        _ => "normal",
+    }
+}
+
+/// The seconds for which an attempt may run. `None`: without limit.
+pub(crate) fn limit_s(job: &Job) -> Option<u64> {
+    let constraints = job.spec.as_ref().and_then(|spec| spec.constraints.as_ref());
+    let limit = constraints.and_then(|it| it.max_wall_clock_time);
+    let seconds = limit.map_or(DEFAULT_WALL_CLOCK_S, |limit| limit.seconds);
+    (seconds < UNLIMITED_TIME_S).then_some(seconds.unsigned_abs())
+}
+
+/// The same in words.
+pub(crate) fn time_limit(job: &Job) -> String {
+    limit_s(job).map_or_else(|| "unlimited".to_owned(), length)
 }
 
 /// What the job asks for: `2 nodes × 4 GPUs`.

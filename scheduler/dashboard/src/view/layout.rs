@@ -56,6 +56,7 @@ impl Page<'_> {
             // All jobs of an experiment are compared.
             [one] if one.ends_with("/jobs/") => "30",
             [one] if !one.ends_with('/') => "2",
+            [node, _] if node.starts_with("nodes/") && !node.ends_with('/') => "5",
             // A box for each GPU of the site.
             _ if self.section == "/ui/nodes" => "10",
             _ => "5",

@@ -114,11 +114,11 @@ impl Gpus {
         self.total += aside;
         self.away += aside;
         match Condition::of(node, now) {
-            Condition::Lost => self.broken += total,
+            Condition::Lost | Condition::Silent => self.broken += total,
             condition => {
                 self.used += total - free;
                 match condition {
-                    Condition::Silent | Condition::Unusable => self.broken += free,
+                    Condition::Unusable => self.broken += free,
                     Condition::Busy | Condition::Idle => self.free += free,
                     _ => self.away += free,
                 }

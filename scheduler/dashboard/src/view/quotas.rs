@@ -23,9 +23,12 @@ pub(crate) fn table(usages: &[Usage], names_workspaces: bool) -> Html {
                 thead { tr { @if names_workspaces { th { "Workspace" } } th { "Quota" } th.number { "Used" } th.bars {} } }
                 tbody { @for (usage, limit) in limited.iter().take(ROWS) { tr {
                     @let is_full = usage.current_value >= *limit;
-                    @if names_workspaces { td.name { (link(&usage.workspace)) } }
+                    @if names_workspaces { td.name { @if usage.workspace.is_empty() { "The whole site" } @else { (link(&usage.workspace)) } } }
                     td {
-                        (label(&usage.name))
+                        @match usage.name.split_once(':') {
+                            Some((name, model)) => { (label(name)) " of the model " (model) },
+                            None => (label(&usage.name)),
+                        }
                         @if is_full { " " span.tag.bad { "reached" } }
                         @if usage.period_start.is_some() { br; span.place { "since " (moment(usage.period_start.as_ref())) } }
                     }

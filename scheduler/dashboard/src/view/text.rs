@@ -31,6 +31,7 @@ pub(crate) fn href(name: &str) -> String {
         ["workspaces", w, "experiments", e, "jobs", j] => format!("/ui/jobs/{w}/{e}/{j}"),
         ["workspaces", w, "clusters", c] => format!("/ui/clusters/{w}/{c}"),
         ["nodes", node] => format!("/ui/nodes/{node}"),
+        ["workspaces", w, "storages", storage] => format!("/ui/storage/{w}/{storage}"),
         ["workspaces", w, "fileServers", ..] => format!("/ui/storage?workspace={w}"),
         ["workspaces", w, "experiments", e] => format!("/ui/jobs?workspace={w}&experiment={e}"),
         ["workspaces", w, ..] => format!("/ui/workspaces/{w}"),
@@ -195,6 +196,7 @@ pub(crate) fn count(value: u64, singular: &str) -> String {
 pub(crate) fn amount(value: f64) -> String {
     let tenths = (value.max(0.0) * 10.0).round() as u64;
     match tenths % 10 {
+        0 if tenths == 0 && value > 0.0 => "< 0.1".to_owned(),
         0 => number(tenths / 10),
         tenth => format!("{}.{tenth}", number(tenths / 10)),
     }
@@ -216,6 +218,15 @@ pub(crate) fn compare_address(workspace: &str, experiment: &str, array: &str) ->
         &format!("/ui/compare/{workspace}/{experiment}"),
         &[("array", array)],
     )
+}
+
+/// The address if it is one of our pages, else the first page.
+pub(crate) fn inside(next: &str) -> &str {
+    let is_page = next
+        .strip_prefix("/ui")
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
+    let is_plain = next.bytes().all(|byte| (0x21..0x7f).contains(&byte)) && !next.contains('\\');
+    if is_page && is_plain { next } else { "/ui" }
 }
 
 #[cfg(test)]

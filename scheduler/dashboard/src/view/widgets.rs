@@ -9,14 +9,25 @@ use trainyard_shared::job::goodput::parts;
 use crate::auth::visitor::{Visitor, hidden};
 use crate::view::text;
 
-/// A button that submits an action, optionally after a confirmation.
-pub(crate) fn button(visitor: &Visitor, address: &str, text: &str, question: Option<&str>) -> Html {
+/// A button that posts these fields, optionally after a confirmation.
+pub(crate) fn button(
+    visitor: &Visitor,
+    (address, fields): (&str, &[(&str, &str)]),
+    text: &str,
+    question: Option<&str>,
+) -> Html {
     html! {
         form.inline method="post" action=(address) data-question=[question] {
             (hidden(visitor))
+            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
             button type="submit" { (text) }
         }
     }
+}
+
+/// Marks the response to a form. Back and Reload then open `address`, and do not send it again.
+pub(crate) fn posted(address: &str) -> Html {
+    html! { span #posted hidden data-address=(address) {} }
 }
 
 /// The placeholder for data that could not be read.

@@ -2,8 +2,6 @@
 
 use http::StatusCode;
 use http::header::LOCATION;
-use prost::Message as _;
-use trainyard_proto::v1::CreateJobRequest;
 
 use super::Pages;
 
@@ -61,11 +59,8 @@ async fn a_search_that_cannot_be_read_keeps_the_page_and_marks_the_field() {
 }
 
 #[tokio::test]
-async fn a_selection_needs_the_secret_and_leads_to_compare() {
+async fn a_selection_leads_to_compare_and_a_malformed_one_is_refused() {
     let pages = Pages::open().await;
-    let secret = pages.secret("ty_alice").await;
-    let forged = pages.post("ty_alice", "/ui/jobs", "do=cancel&all=1").await;
-    assert_eq!(forged.status, StatusCode::FORBIDDEN);
     for (form, address) in [
         (
             "job:w/e/a=1&job:w/f/b=1",
@@ -74,23 +69,17 @@ async fn a_selection_needs_the_secret_and_leads_to_compare() {
         ("array:w/e/u=1", "/ui/compare/w/e?array=u"),
     ] {
         let done = pages
-            .post(
-                "ty_alice",
-                "/ui/jobs",
-                &format!("{secret}&do=compare&{form}"),
-            )
+            .get("ty_alice", &format!("/ui/change?do=compare&{form}"))
             .await;
         assert_eq!(done.headers[LOCATION], address);
     }
     for form in [
         "do=cancel",
-        "cancel-array=w/e/",
-        "do=delete&all=1",
+        "do=cancel&array:w/e/=1",
+        "do=burn&all=1",
         "do=compare&all=1",
     ] {
-        let refused = pages
-            .post("ty_alice", "/ui/jobs", &format!("{secret}&{form}"))
-            .await;
+        let refused = pages.get("ty_alice", &format!("/ui/change?{form}")).await;
         assert_eq!(refused.status, StatusCode::BAD_REQUEST, "{form}");
     }
 }
@@ -112,12 +101,7 @@ async fn an_ignored_key_is_shown_at_its_line_before_the_job_is_submitted() {
             "would start now",
         ],
     );
-    let is_submitted = || {
-        let changes = pages.changed();
-        changes
-            .iter()
-            .any(|(_, _, request)| !CreateJobRequest::decode(&**request).unwrap().validate_only)
-    };
+    let is_submitted = || !pages.created().is_empty();
     assert!(!is_submitted());
     let (_, rest) = page.split_once("name=\"warned\" value=\"").unwrap();
     let warned = rest.split_once('"').unwrap().0;
@@ -155,13 +139,12 @@ async fn the_form_marks_a_wrong_field_and_submits_a_right_one() {
         &["href=\"#nodes\"", "aria-invalid", "echo &lt;b&gt;"],
     );
     let file = pages
-        .post("ty_alice", "/ui/submit", &format!("{form}&convert=1"))
+        .post("ty_alice", "/ui/submit", &format!("{form}&convert=file"))
         .await;
     assert_has(&file.text, &["name=\"text\"", "gpus: 2"]);
     assert!(pages.changed().is_empty());
     pages.post("ty_alice", "/ui/submit", &form).await;
-    let request = CreateJobRequest::decode(&*pages.changed()[0].2).unwrap();
-    let spec = request.job.unwrap().spec.unwrap();
+    let spec = pages.created().remove(0).job.unwrap().spec.unwrap();
     assert_eq!(spec.resources_per_node.unwrap().gpus, Some(2));
     assert_eq!(
         spec.custom_toolkit_settings.unwrap().command_line,

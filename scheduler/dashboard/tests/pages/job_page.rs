@@ -145,9 +145,10 @@ async fn only_a_real_image_is_shown_as_an_image() {
             .await
             .unwrap();
         assert_eq!(answer.headers()[CONTENT_TYPE], kind);
+        let how = if is_image { "inline" } else { "attachment" };
         assert_eq!(
-            answer.headers().contains_key(CONTENT_DISPOSITION),
-            !is_image
+            answer.headers()[CONTENT_DISPOSITION],
+            format!("{how}; filename*=UTF-8''{}", file.replace('.', "%2E"))
         );
     }
 }

@@ -39,7 +39,7 @@ use http_body_util::BodyExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tower::ServiceExt as _;
-use trainyard_proto::v1::{CreateJobRequest, ReserveNodeRequest};
+use trainyard_proto::v1::{ChangeJobsRequest, CreateJobRequest, ReserveNodeRequest};
 
 use cluster::EVIL;
 use sample::{Change, Sample};
@@ -102,6 +102,14 @@ impl Pages {
         format!("secret={}", rest.split_once('"').unwrap().0)
     }
 
+    /// The requests that have created a job, without those that only checked one.
+    fn created(&self) -> Vec<CreateJobRequest> {
+        let all = self.changed().into_iter();
+        all.map(|(_, _, request)| CreateJobRequest::decode(&*request).unwrap())
+            .filter(|request| !request.validate_only)
+            .collect()
+    }
+
     fn changed(&self) -> Vec<Change> {
         let mut changes = self.changes.lock().unwrap();
         std::iter::from_fn(|| changes.try_recv().ok()).collect()
@@ -131,6 +139,7 @@ const PAGES: &[&str] = &[
     "/ui/nodes?view=table",
     "/ui/workspaces",
     "/ui/workspaces/vision",
+    "/ui/change?do=delete&job:vision/resnet/train-00042=1",
 ];
 
 #[tokio::test]
@@ -206,7 +215,7 @@ async fn printed_metrics_become_curves_and_the_best_jobs_come_first() {
         .await;
     let rows: Vec<&str> = page.text.split("value=\"vision/sweeps/").skip(1).collect();
     assert!(
-        rows.len() == 50 && rows[0].contains("<strong>0.1</strong>"),
+        rows.len() == 50 && rows[0].contains(">0.1</strong>"),
         "{}",
         page.text
     );
@@ -218,7 +227,7 @@ async fn printed_metrics_become_curves_and_the_best_jobs_come_first() {
     let most = pages
         .get("ty_alice", &format!("{address}?metric=loss&best=highest"))
         .await;
-    assert!(most.text.contains("<strong>4.3</strong>"), "{}", most.text);
+    assert!(most.text.contains(">4.3</strong>"), "{}", most.text);
     let curves = format!("{address}/curves?metric=loss&job=lr-1&job=lr-2&job=gone&job=lr-3");
     let curves = pages.get("ty_alice", &curves).await.text;
     let (loss, usage) = curves.split_once("<h2>GPU utilisation").unwrap();
@@ -326,6 +335,17 @@ async fn a_link_signs_in_on_its_own_port_unless_a_page_sent_the_browser() {
 }
 
 #[tokio::test]
+async fn the_cookie_of_another_application_locks_no_one_out() {
+    let cookies = b"theme=gr\xfcn; name=J\xc3\xbcrgen; trainyard=ty_alice".as_slice();
+    let request = Request::get("/ui").header(COOKIE, cookies);
+    let page = Pages::open()
+        .await
+        .send(request.body(Body::empty()).unwrap())
+        .await;
+    assert_eq!(page.status, StatusCode::OK);
+}
+
+#[tokio::test]
 async fn forbidden_actions_are_not_offered() {
     let pages = Pages::open().await;
     for address in PAGES {
@@ -386,26 +406,35 @@ async fn an_action_needs_a_form_of_the_same_session_and_the_right_to_it() {
     let pages = Pages::open().await;
     let (job, node) = ("/ui/jobs/vision/resnet/train-00042", "/ui/nodes/gpu0001");
     let (secret, other) = (pages.secret("ty_alice").await, pages.secret("ty_bob").await);
+    let cancel = "do=cancel&from-job=1&job:vision/resnet/train-00042=1";
+    let question = pages.get("ty_alice", &format!("/ui/change?{cancel}")).await;
+    let (_, rest) = question.text.split_once("name=\"shown\" value=\"").unwrap();
+    let cancel = format!("{cancel}&shown={}", rest.split_once('"').unwrap().0);
+    let send = async |user, secret: &str| {
+        pages
+            .post(user, "/ui/change", &format!("{secret}&{cancel}"))
+            .await
+    };
     for form in ["", "secret=", &other] {
-        let refused = pages
-            .post("ty_alice", &format!("{job}/terminate"), form)
-            .await;
-        assert_eq!(refused.status, StatusCode::FORBIDDEN, "{form}");
+        assert_eq!(
+            send("ty_alice", form).await.status,
+            StatusCode::FORBIDDEN,
+            "{form}"
+        );
     }
-    let reader = pages.secret("ty_reader").await;
     for (user, offered) in [("ty_reader", false), ("ty_alice", true)] {
         for (address, action) in [
-            (job, "/terminate"),
-            ("/ui/jobs/vision/resnet/train-00900", "/retry"),
+            (job, "do=cancel"),
+            (job, "do=change"),
+            (job, "do=delete"),
+            ("/ui/jobs/vision/resnet/train-00900", "value=\"retry\""),
             (node, "/drain"),
         ] {
             let page = pages.get(user, address).await.text;
             assert_eq!(page.contains(action), offered, "{user} {action}");
         }
     }
-    let refused = pages
-        .post("ty_reader", &format!("{job}/terminate"), &reader)
-        .await;
+    let refused = send("ty_reader", &pages.secret("ty_reader").await).await;
     assert_eq!(refused.status, StatusCode::FORBIDDEN);
     assert!(
         refused.text.contains("reader lacks the role contributor"),
@@ -414,16 +443,11 @@ async fn an_action_needs_a_form_of_the_same_session_and_the_right_to_it() {
     );
     assert!(pages.changed().is_empty());
 
-    let done = pages
-        .post("ty_alice", &format!("{job}/terminate"), &secret)
-        .await;
+    let done = send("ty_alice", &secret).await;
     assert_eq!(
         (done.status, &done.headers[LOCATION]),
         (StatusCode::SEE_OTHER, &job.parse().unwrap())
     );
-    pages
-        .post("ty_alice", &format!("{job}/retry"), &secret)
-        .await;
     pages
         .post(
             "ty_alice",
@@ -438,9 +462,13 @@ async fn an_action_needs_a_form_of_the_same_session_and_the_right_to_it() {
         .collect();
     assert_eq!(
         verbs,
-        ["TerminateJob", "RetryJob", "ReserveNode"].map(|verb| ("alice", verb))
+        ["ChangeJobs", "ReserveNode"].map(|verb| ("alice", verb))
     );
-    let drain = ReserveNodeRequest::decode(&*changed[2].2).unwrap();
+    assert_eq!(
+        ChangeJobsRequest::decode(&*changed[0].2).unwrap().names,
+        ["workspaces/vision/experiments/resnet/jobs/train-00042"]
+    );
+    let drain = ReserveNodeRequest::decode(&*changed[1].2).unwrap();
     assert_eq!(
         (
             drain.name.as_str(),
@@ -500,8 +528,7 @@ async fn an_invalid_job_file_is_refused_with_its_line_and_a_valid_one_is_accepte
     pages.changed();
     let done = pages.post("ty_alice", "/ui/submit", &form("a", good)).await;
     assert_eq!(done.headers[LOCATION], "/ui/jobs/vision/resnet/a");
-    let request = CreateJobRequest::decode(&*pages.changed()[0].2).unwrap();
-    let spec = request.job.unwrap().spec.unwrap();
+    let spec = pages.created().remove(0).job.unwrap().spec.unwrap();
     assert_eq!(
         spec.custom_toolkit_settings.unwrap().command_line,
         "echo hello"

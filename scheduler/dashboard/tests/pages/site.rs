@@ -41,7 +41,7 @@ async fn the_overview_names_who_holds_idle_gpus_and_why_jobs_failed() {
     for (user, offered) in [("ty_alice", 5), ("ty_reader", 0)] {
         let idle = pages.get(user, "/ui/gpus?show=idle").await.text;
         assert_eq!(idle.matches(" idle for ").count(), 5, "{idle}");
-        assert_eq!(idle.matches("/terminate").count(), offered, "{user}");
+        assert_eq!(idle.matches("do=cancel").count(), offered, "{user}");
     }
     let map = pages.get("ty_alice", "/ui/nodes").await.text;
     // The legend has one more.

@@ -68,6 +68,11 @@ pub fn who_am_i(user: &str) -> WhoAmIResponse {
     }
 }
 
+pub fn is_change(verb: &str) -> bool {
+    let changes = ["Create", "Change", "Reserve", "Unreserve", "Retry"];
+    changes.iter().any(|word| verb.starts_with(word))
+}
+
 /// A denial or an empty list for this user. `None` means the sample's normal response.
 pub fn instead(user: &str, verb: &str) -> Option<Answer> {
     let refused = |role: &str| {
@@ -75,11 +80,9 @@ pub fn instead(user: &str, verb: &str) -> Option<Answer> {
             "{user} lacks the role {role}; an administrator gives it: trainyard user update -n {user} --grant {role}"
         ))))
     };
-    let changes = ["Create", "Terminate", "Reserve", "Unreserve", "Retry"];
-    let is_change = changes.iter().any(|word| verb.starts_with(word));
     match user {
         _ if verb == "WhoAmI" => Some(one(&who_am_i(user))),
-        "reader" if is_change => refused("contributor"),
+        "reader" if is_change(verb) => refused("contributor"),
         "carla" if ["ListMembers", "ReserveNode"].contains(&verb) => refused("reader"),
         // A message without any field is an empty list of anything.
         "new" | "nobody" if verb.starts_with("List") && verb != "ListMembers" => {

@@ -165,9 +165,7 @@ fn log(job: &str) -> Vec<u8> {
 impl Schedulers for Sample {
     fn call(&self, user: &str, path: &str, request: &[u8]) -> Answer {
         let verb = path.rsplit('/').next().unwrap();
-        let is_change = ["Create", "Terminate", "Reserve", "Unreserve", "Retry"]
-            .iter()
-            .any(|word| verb.starts_with(word));
+        let is_change = people::is_change(verb);
         if let Some(answer) = people::instead(user, verb) {
             return answer;
         }
@@ -221,7 +219,16 @@ impl Schedulers for Sample {
                 one(&ListNodeMetricsResponse { nodes: vec![node] })
             }
             "JobService/ListJobs" => one(&self.list(&read(request))),
-            "JobService/GetJob" | "JobService/TerminateJob" | "JobService/RetryJob" => {
+            "JobService/ChangeJobs" => {
+                let jobs = read::<ChangeJobsRequest>(request).names;
+                one(&ChangeJobsResponse {
+                    changed: jobs.len() as u64,
+                    jobs,
+                    ..ChangeJobsResponse::default()
+                })
+            }
+            "AccessService/EndSession" => one(&()),
+            "JobService/GetJob" => {
                 let name = read::<GetJobRequest>(request).name;
                 match self.jobs.iter().find(|job| job.name == name) {
                     Some(job) => one(job),

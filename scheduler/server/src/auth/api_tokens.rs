@@ -15,6 +15,7 @@ use trainyard_core::State;
 use trainyard_core::access::{Credential, TokenRefusal};
 use trainyard_proto::v1::Token;
 use trainyard_runtime::client::TOKEN_EXPIRY;
+use trainyard_store::v1::EndSession;
 
 use super::sessions::{self, Session};
 use super::token_lifetime;
@@ -140,8 +141,21 @@ impl PresentedToken {
         let Proof::Hash(hash) = &self.proof else {
             return None;
         };
-        let (keys, now_s) = (sessions::keys(context), context.clock.now().seconds);
-        Some(sessions::start(keys.first()?, &self.id, hash, now_s))
+        let (keys, now_ns) = (sessions::keys(context), sessions::now_ns(context));
+        Some(sessions::start(keys.first()?, &self.id, hash, now_ns))
+    }
+
+    /// The command that ends this session. `None`: it is no session, or has ended already.
+    pub fn ending(&self, context: &Context) -> Option<EndSession> {
+        let Proof::Session(session) = &self.proof else {
+            return None;
+        };
+        let state = context.state();
+        let token = state.token(&self.id, self.hash(context, &state)?)?;
+        Some(EndSession {
+            token: token.name.clone(),
+            expiry_nanos: session.end_ns,
+        })
     }
 
     /// The hash of the token's value. A valid session stands for it.
@@ -149,7 +163,8 @@ impl PresentedToken {
         match &self.proof {
             Proof::Hash(hash) => Some(hash),
             Proof::Session(session) => state.token_hash(&self.id).filter(|hash| {
-                session.is_valid(&sessions::keys(context), hash, context.clock.now().seconds)
+                session.is_valid(&sessions::keys(context), hash, sessions::now_ns(context))
+                    && !state.has_ended_session(&self.id, session.end_ns)
             }),
         }
     }

@@ -17,6 +17,8 @@ pub struct HttpConfig {
     pub listen: String,
     /// A second port that speaks plain HTTP, for programs on this host.
     pub plain_listen: Option<String>,
+    /// The storage of the workspace that the dashboard creates on an empty site.
+    pub first_storage: Option<String>,
     /// TLS, and who may read metrics.
     pub settings: Settings,
 }
@@ -29,6 +31,9 @@ pub(super) struct FileHttp {
     listen: Spanned<String>,
     /// A second port without TLS, for programs on this host: `127.0.0.1:PORT`. Default: none.
     plain_listen: Option<Spanned<String>>,
+    /// A directory that all nodes share. The workspace that "New job" creates on an empty site has
+    /// it as its storage. Default: none.
+    first_storage: Option<String>,
     /// Whether the HTTP port uses [TLS](docs/admin/certificates.md#tls-on-the-http-port). Default:
     /// enabled, except on a loopback address.
     tls: Option<Spanned<bool>>,
@@ -90,6 +95,7 @@ pub(super) fn check(
     Ok(Some(HttpConfig {
         listen,
         plain_listen: plain_listen.map(|(plain, _)| plain),
+        first_storage: file.first_storage.clone(),
         settings,
     }))
 }

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use trainyard_dashboard::auth::SingleSignOn;
+use trainyard_dashboard::pages::FirstStorage;
 use trainyard_http::Site;
 use trainyard_runtime::daemon::web::{self, Caller, Certificate, LocalPrivilege};
 use trainyard_runtime::daemon::{prometheus, spawn};
@@ -131,7 +132,8 @@ pub fn serve(context: &Arc<Context>, ports: Ports, site: Site) -> JoinHandle<()>
         let url = || schedulers::dashboard_url(scheme, listen, address.port(), &member);
         context.dashboard_url.get_or_init(url);
     }
-    let routes = routes(Arc::clone(context), site);
+    let storage = (context.config.http.as_ref()).and_then(|http| http.first_storage.clone());
+    let routes = routes(Arc::clone(context), site).layer(Extension(FirstStorage(storage)));
     let has_provider = context.logins.provider.is_some();
     let routes = move |is_tls| {
         if has_provider {

@@ -58,8 +58,10 @@ impl Schedulers for Probe {
                 spawn::spawn(async move {
                     latest.send_replace(probe(&context).await);
                 });
-                // After a timeout, the previous result is returned.
-                let _ = tokio::time::timeout(WAIT, result.changed()).await;
+                // After a timeout, the previous result is returned. The first has none.
+                let is_first = result.borrow().is_empty();
+                let wait = if is_first { FRESH } else { WAIT };
+                let _ = tokio::time::timeout(wait, result.changed()).await;
             }
             self.latest.borrow().clone()
         })

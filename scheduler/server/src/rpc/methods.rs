@@ -168,6 +168,7 @@ const SERVICES: &[(&str, &[(&str, Method)])] = &[
             ("CreateToken", CHANGE.needs(Need::BeUser, "parent")),
             ("ListTokens", LIST.needs(Need::BeUser, "parent")),
             ("DeleteToken", CHANGE.needs(Need::BeUser, "name")),
+            ("EndSession", CHANGE.needs(Need::Nothing, "")),
             ("ListAuditRecords", LIST.needs(READER, "")),
             ("ReportCalls", REPORT),
             ("WhoAmI", READ.needs(Need::Nothing, "")),

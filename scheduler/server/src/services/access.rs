@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use trainyard_core::access::{Need, OK, Rights};
 use trainyard_core::{Listed, Reply, State};
 use trainyard_grpc::access_service_server::AccessService;
 use trainyard_proto::v1::{
     AuditRecord, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, DeleteTokenRequest,
-    DeleteUserRequest, EnforceRolesRequest, EnforceRolesResponse, GetUserRequest, GrantRoleRequest,
-    ListAuditRecordsRequest, ListAuditRecordsResponse, ListTokensRequest, ListTokensResponse,
-    ListUsersRequest, ListUsersResponse, ReportCallsRequest, ResumeUserRequest, RevokeRoleRequest,
-    Role, RoleGrant, SuspendUserRequest, Token, UpdateUserRequest, User, WhoAmIRequest,
-    WhoAmIResponse,
+    DeleteUserRequest, EndSessionRequest, EnforceRolesRequest, EnforceRolesResponse,
+    GetUserRequest, GrantRoleRequest, ListAuditRecordsRequest, ListAuditRecordsResponse,
+    ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse, ReportCallsRequest,
+    ResumeUserRequest, RevokeRoleRequest, Role, RoleGrant, SuspendUserRequest, Token,
+    UpdateUserRequest, User, WhoAmIRequest, WhoAmIResponse,
 };
 use trainyard_runtime::client::{CANCELLED_JOBS, RUNNING_JOB, RUNNING_JOBS};
 use trainyard_shared::names::{TokenName, UserName, WorkspaceName};
@@ -245,6 +246,7 @@ impl AccessService for Accesses {
             token: Some(store::ApiToken {
                 token: Some(token),
                 hash: new.hash,
+                ..Default::default()
             }),
             by_user: user.id() == caller,
         });
@@ -284,6 +286,18 @@ impl AccessService for Accesses {
     ) -> Result<Response<()>, Status> {
         let command = resource::deletion(request.into_inner().name, String::new());
         resource::delete::<TokenName>(&self.0, command, Kind::DeleteToken).await?;
+        Ok(Response::new(()))
+    }
+
+    async fn end_session(
+        &self,
+        request: Request<EndSessionRequest>,
+    ) -> Result<Response<()>, Status> {
+        self.0.catch_up(&MetadataMap::new()).await?;
+        let session = auth::PresentedToken::new(&request.get_ref().session);
+        if let Some(command) = session.ending(&self.0) {
+            self.0.propose(Kind::EndSession(command)).await?;
+        }
         Ok(Response::new(()))
     }
 

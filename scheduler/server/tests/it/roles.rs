@@ -36,6 +36,7 @@ AccessService/CreateToken A
 AccessService/CreateUser A
 AccessService/DeleteToken A
 AccessService/DeleteUser A
+AccessService/EndSession -rcoROA
 AccessService/EnforceRoles A
 AccessService/GetUser A
 AccessService/GrantRole oOA

@@ -16,8 +16,15 @@ pub(crate) fn start(schedulers: u64, nodes: usize) -> Cluster {
     serve(builder.host("desk").prepare().unwrap(), nodes)
 }
 
+/// Starts a prepared cluster, and gives it a workspace.
+pub(crate) fn serve(cluster: Cluster, nodes: usize) -> Cluster {
+    let cluster = start_empty(cluster);
+    cluster.open_workspace(nodes).unwrap();
+    cluster
+}
+
 /// Gives the schedulers of a prepared cluster an HTTP port, and starts everything.
-pub(crate) fn serve(mut cluster: Cluster, nodes: usize) -> Cluster {
+pub(crate) fn start_empty(mut cluster: Cluster) -> Cluster {
     for (id, address) in cluster.members().to_vec() {
         let file = cluster
             .install()
@@ -33,7 +40,6 @@ pub(crate) fn serve(mut cluster: Cluster, nodes: usize) -> Cluster {
     }
     cluster.wait_ready().unwrap();
     cluster.wait_feature_level().unwrap();
-    cluster.open_workspace(nodes).unwrap();
     cluster
 }
 
@@ -51,7 +57,7 @@ pub(crate) fn sign_in(browser: &Browser, site: &str, token: &str) {
 }
 
 /// Waits for the answer: the next address would cancel the request.
-fn sign_out(browser: &Browser) {
+pub(crate) fn sign_out(browser: &Browser) {
     browser.click("form.out button").unwrap();
     browser.wait_text("form.sign-in", "API token").unwrap();
 }
@@ -59,7 +65,7 @@ fn sign_out(browser: &Browser) {
 /// Submits a job file as people do.
 fn submit(browser: &Browser, name: &str, file: &str) {
     browser.click("a.new").unwrap();
-    browser.click("a[href$='as=file']").unwrap();
+    browser.click("button[value=file]").unwrap();
     browser
         .wait_text("form.submit", "Job specification")
         .unwrap();
@@ -127,8 +133,8 @@ fn people_submit_a_job_follow_its_log_over_the_loss_of_the_leader_and_end_it() {
         .collect();
     assert_eq!(steps, expected, "nothing is missing or there twice");
 
-    browser.click("form[action$=terminate] button").unwrap();
-    browser.agree().unwrap();
+    browser.click("#head a[href*='do=cancel']").unwrap();
+    browser.click("#change button").unwrap();
     browser.wait_text("#head", "cancelled").unwrap();
     browser.complaints().unwrap();
 
@@ -232,7 +238,7 @@ fn a_failed_job_is_retried_a_sweep_is_compared_and_two_hundred_pages_follow_a_lo
     sign_in(&browser, &site, token.trim());
     browser.wait_text("#gpus", "used").unwrap();
     browser.go(&job).unwrap();
-    browser.click("form[action$=retry] button").unwrap();
+    browser.click("#head form button").unwrap();
     browser.wait_text("#head", "succeeded").unwrap();
 
     let script = "for i in 1 2 3 4; do echo step=$i loss=$((PARAM_A * 10 + 9 - i)); done";

@@ -4,84 +4,12 @@
 use serde_json::json;
 use trainyard_e2e::browser::Browser;
 use trainyard_e2e::cluster::{
-    CLUSTER, Cluster, EXPERIMENT, JobFile, WORKSPACE, in_experiment, run, text,
+    CLUSTER, Cluster, EXPERIMENT, JobFile, WORKSPACE, in_experiment, text,
 };
 use trainyard_e2e::hosts::GpuDriver;
 
 use crate::dashboard::{serve, sign_in, site, start};
-
-/// Creates a contributor of the workspace, and returns a token.
-fn contributor(cluster: &Cluster, name: &str) -> String {
-    let role = format!("contributor:{WORKSPACE}");
-    cluster
-        .command(["user", "create", "-n", name, "--grant", &role])
-        .unwrap();
-    let token = cluster
-        .command(["token", "create", "--user", name])
-        .unwrap();
-    token.trim().to_owned()
-}
-
-fn submit_as(cluster: &Cluster, token: &str, name: &str, file: &JobFile) {
-    let path = cluster.write_job(name, file).unwrap();
-    let mut command = cluster.raw_command().unwrap();
-    command.env("TRAINYARD_TOKEN", token);
-    command.args(in_experiment(
-        &["job", "create"],
-        &["-c", CLUSTER, "-n", name, "-f", &path],
-    ));
-    run(command).unwrap().success().unwrap();
-}
-
-fn sweep(command: &str) -> JobFile {
-    let parameters = json!({ "parameters": [{ "name": "A", "values": ["3", "1", "2"] }] });
-    JobFile::custom(command).set("parameterSweep", parameters)
-}
-
-/// A user of the pages without a browser.
-struct Session<'a> {
-    cluster: &'a Cluster,
-    token: String,
-}
-
-impl Session<'_> {
-    /// Requests a page or, with fields, posts a form.
-    fn send(&self, address: &str, fields: &[&str]) -> String {
-        let mut curl = self.cluster.host("desk").command("curl");
-        curl.args(["-sk", "-b", &format!("trainyard={}", self.token)]);
-        for field in fields {
-            curl.args(["--data-urlencode", field]);
-        }
-        curl.arg(format!("{}{address}", site(self.cluster, 1)));
-        run(curl).unwrap().success().unwrap()
-    }
-
-    /// Posts the form of a page that was loaded before, with its hidden fields.
-    fn post(&self, page: &str, address: &str, fields: &[&str]) -> String {
-        let hidden = page
-            .split("<input type=\"hidden\" name=\"")
-            .skip(1)
-            .filter_map(|rest| {
-                let (name, rest) = rest.split_once("\" value=\"")?;
-                Some(format!(
-                    "{name}={}",
-                    rest.split_once('"')?.0.replace("&amp;", "&")
-                ))
-            });
-        let hidden: Vec<String> = hidden.collect();
-        let all = hidden
-            .iter()
-            .map(String::as_str)
-            .chain(fields.iter().copied());
-        self.send(address, &all.collect::<Vec<_>>())
-    }
-}
-
-fn assert_has(page: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(page.contains(part), "{part} is not in {page}");
-    }
-}
+use crate::dashboard_users::{Session, assert_has, contributor, submit_as, sweep};
 
 #[test]
 fn bulk_actions_respect_rights_and_the_form_creates_an_experiment() {
@@ -117,18 +45,14 @@ fn bulk_actions_respect_rights_and_the_form_creates_an_experiment() {
             "3 queued",
         ],
     );
-    let held = ann.post(
+    let question = ann.ask(
         &list,
-        "/ui/jobs",
         &["do=hold", &pick("own"), &pick("foreign"), &pick("lr")],
     );
+    assert_has(&question, &["Hold 1 job?", "your role does not allow it"]);
     assert_has(
-        &held,
-        &[
-            "1 job held, 2 not changed",
-            "ann does not have the role",
-            "does not exist",
-        ],
+        &ann.post(&question, "/ui/change", &[]),
+        &["<h1>1 job held</h1>"],
     );
     assert_eq!(listed("state = held"), 1);
     assert_has(
@@ -139,30 +63,29 @@ fn bulk_actions_respect_rights_and_the_form_creates_an_experiment() {
     // A job that is created after the list was shown is not among "all matching".
     let list = ann.send("/ui/jobs?q=LR", &[]);
     submit_as(&cluster, &ann.token, "lr-late", &job);
-    let cancelled = ann.post(&list, "/ui/jobs", &["do=cancel", "all=1"]);
+    let cancelled = ann.post(&ann.ask(&list, &["do=cancel", "all=1"]), "/ui/change", &[]);
     assert_has(&cancelled, &["<h1>3 jobs cancelled</h1>"]);
     assert_eq!((listed("state = cancelled"), listed("name ~ LR*")), (3, 4));
-    let retried = ann.post(
-        &list,
-        "/ui/jobs",
-        &["do=retry", &pick("lr-1"), &pick("own")],
-    );
+    let question = ann.ask(&list, &["do=retry", &pick("lr-1"), &pick("own")]);
     assert_has(
-        &retried,
-        &["1 job queued again, 1 not changed", "Its state is held"],
+        &ann.post(&question, "/ui/change", &[]),
+        &["<h1>1 job queued again</h1>"],
     );
+
+    // One user's name is part of another's.
+    submit_as(&cluster, &contributor(&cluster, "joanna"), "hers", &job);
+    assert_eq!((listed("user:ann"), listed("user ~ *ann*")), (5, 6));
+    assert_has(&ann.send("/ui/jobs?q=user:ann", &[]), &["All 5 matching"]);
 
     let form = ann.send("/ui/submit", &[]);
     let place = format!("place={WORKSPACE}/new");
-    let submit = |more: &[&str]| {
-        let fields = [
-            place.as_str(),
-            "name=first",
-            "command=echo hello",
-            "time=2h",
-        ];
-        ann.post(&form, "/ui/submit", &[&fields, more].concat())
-    };
+    let fields = [
+        place.as_str(),
+        "name=first",
+        "command=echo hello",
+        "time=2h",
+    ];
+    let submit = |more: &[&str]| ann.post(&form, "/ui/submit", &[&fields, more].concat());
     let (right, experiment) = (
         format!("cluster={CLUSTER}"),
         ["experiment", "show", "-w", WORKSPACE, "-n", "new"],
@@ -180,7 +103,14 @@ fn bulk_actions_respect_rights_and_the_form_creates_an_experiment() {
         cluster.command(experiment).is_err(),
         "a refused or checked job creates nothing"
     );
-    submit(&[&right, "create=1"]);
+    // A job that cannot start is submitted only after that was shown.
+    let warned = submit(&[&right, "create=1"]);
+    assert_has(&warned, &["Submit anyway"]);
+    ann.post(
+        &warned,
+        "/ui/submit",
+        &[&fields[..], &[&right, "create=1"]].concat(),
+    );
     let shown = cluster
         .json(vec![
             "job", "show", "-w", WORKSPACE, "-e", "new", "-n", "first",
@@ -204,14 +134,13 @@ fn nightly_a_selection_survives_updates_and_an_array_is_cancelled_at_once() {
     browser.wait_text("#list", "second").unwrap();
     browser.wait_text("#selected", "1 job selected").unwrap();
     browser.click("button[value=hold]").unwrap();
+    browser.click("#change button").unwrap();
     browser.wait_text("main h1", "1 job held").unwrap();
     assert_eq!(cluster.show("first").unwrap()["held"], true);
 
     browser.click("main a.main").unwrap();
-    browser
-        .click("td.details button[name=cancel-array]")
-        .unwrap();
-    browser.agree().unwrap();
+    browser.click("td.details a[href*='do=cancel']").unwrap();
+    browser.click("#change button").unwrap();
     browser.wait_text("main h1", "3 jobs cancelled").unwrap();
     assert_eq!(browser.complaints().unwrap(), [""; 0]);
 }
@@ -325,6 +254,9 @@ fn nightly_six_questions_take_two_clicks_and_no_page_is_wider_than_a_phone() {
         format!("/jobs?array={array}"),
         format!("/jobs/{place}/next"),
         format!("/jobs/{place}/notebook"),
+        format!("/change?do=change&job:{place}/next=1"),
+        format!("/change?do=delete&array:{place}/{array}=1"),
+        format!("/storage/{WORKSPACE}/logs"),
         format!("/compare/{place}"),
         format!("/clusters/{WORKSPACE}/{CLUSTER}"),
         format!("/workspaces/{WORKSPACE}"),

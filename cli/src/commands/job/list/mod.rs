@@ -39,7 +39,7 @@ const AGE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains) and ~ \
+    after_help = "FILTER is one or more comparisons joined by AND. The operators are = != < <= > >=, : (contains; for a user, equals) and ~ \
         (case-insensitive pattern with * and ?). The fields are name, path (workspace/experiment/job), \
         state, cluster, tool_type, user, node_count, priority, creation_time, active_time (when it finished), exit_code, array, node, blamed_node, \
         number, display_name and text. `state = cancelled` matches cancelled \

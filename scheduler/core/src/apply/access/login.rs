@@ -116,6 +116,7 @@ impl State {
             token: Some(ApiToken {
                 token: Some(token.clone()),
                 hash: command.token_hash.clone(),
+                ..ApiToken::default()
             }),
             by_user: command.account.is_some(),
         };

@@ -6,5 +6,6 @@ mod groups;
 pub(crate) mod login;
 pub(crate) mod revocation;
 pub(crate) mod roles;
+mod sessions;
 mod user_suspension;
 pub(crate) mod users;

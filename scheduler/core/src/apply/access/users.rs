@@ -181,6 +181,7 @@ impl State {
         self.access.keep(ApiToken {
             token: Some(token.clone()),
             hash: kept.hash.clone(),
+            ..ApiToken::default()
         });
         Ok(Reply::Token(token))
     }

@@ -173,4 +173,6 @@ impl Feature {
     pub const CHANGE_REASONS: Self = Self(22);
     /// A job keeps its user's registry logins, and a script can be run by an image's entry point.
     pub const REGISTRY_LOGINS: Self = Self(22);
+    /// A session of the dashboard can be ended before it expires.
+    pub const ENDED_SESSIONS: Self = Self(22);
 }

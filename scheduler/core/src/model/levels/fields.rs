@@ -66,6 +66,9 @@ const RULES: &[Rule] = &[
         }
         _ => specs(kind).any(has_entrypoint),
     }),
+    (Feature::ENDED_SESSIONS, |kind| {
+        matches!(kind, Kind::EndSession(_))
+    }),
     (Feature::WATCHED_CLUSTERS, |kind| match kind {
         Kind::CreateCluster(CreateCluster { cluster, .. })
         | Kind::UpdateCluster(UpdateCluster { cluster, .. }) => cluster.iter().any(|it| {

@@ -66,10 +66,10 @@ impl<'a> Reader<'a> {
         let text = self.value(word)?;
         let error = |message| at(self.text, value_at, message);
         let is_job_state = (kind, field) == (Kind::Job, Field::State);
-        let text = if is_job_state && text.eq_ignore_ascii_case("cancelling") {
-            "terminating".to_owned()
-        } else {
-            text
+        let text = match text.to_ascii_lowercase().as_str() {
+            "cancelling" if is_job_state => "terminating".to_owned(),
+            "waiting" if is_job_state => "queued".to_owned(),
+            _ => text,
         };
         let lower = text.to_ascii_lowercase();
         let field = match DisplayedState::parse(&lower) {
@@ -120,6 +120,13 @@ impl<'a> Reader<'a> {
                 ),
                 None => Value::Text(text),
             },
+        };
+        // A part of a user's name is another user, and a part of a state or a number is nothing.
+        let is_whole =
+            field == Field::User || matches!(value, Value::Enumeration(_) | Value::Number(_));
+        let operator = match operator {
+            Operator::Contains if is_whole => Operator::Equal,
+            operator => operator,
         };
         let wrong = match (&value, operator) {
             (Value::Enumeration(_), Operator::Equal | Operator::NotEqual) => None,

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use trainyard_proto::v1::{ExecutionState, Job, JobRow};
-use trainyard_shared::job::accessors::{detail, held_nodes};
+use trainyard_shared::job::accessors::{detail, exception, held_nodes};
 use trainyard_shared::job::displayed_state::DisplayedState;
 use trainyard_shared::job::sweep::PREFIX;
+use trainyard_shared::job::trial;
 use trainyard_shared::text::time::seconds_between;
 
 use crate::model::digest::{self, Digest, Facts};
@@ -162,6 +163,8 @@ pub(super) fn of_job(job: &Job, samples: &Samples, now: &Timestamp) -> JobRow {
         loss_name: digest::loss(job).map_or_else(String::new, |it| it.name.clone()),
         exit_code: facts.exit_code,
         error_code: errors.map_or_else(String::new, |error| error.code.clone()),
+        exception: errors.and_then(exception).unwrap_or_default().to_owned(),
+        trial: trial::label(job).unwrap_or_default().to_owned(),
         parameters: parameters.take(PARAMETERS).collect(),
         ..common(job, &Totals::of(&facts, now))
     }

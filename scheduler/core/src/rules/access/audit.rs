@@ -272,6 +272,7 @@ fn asked(kind: &Kind) -> Option<(&'static str, &str)> {
             ("CreateToken", kept.map_or("", |token| token.name.as_str()))
         }
         Kind::DeleteToken(c) => ("DeleteToken", &c.name),
+        Kind::EndSession(c) => ("EndSession", &c.token),
         Kind::CreateInvitation(c) => {
             let user = c.permit.as_ref().map_or("", |it| it.user.as_str());
             ("CreateInvitation", user)

@@ -88,6 +88,14 @@ impl State {
         Some(&self.access.token_by_id(id)?.1.hash)
     }
 
+    /// Whether someone has ended the dashboard session of this token that expires then.
+    pub fn has_ended_session(&self, id: &str, expiry_nanos: i64) -> bool {
+        self.access.token_by_id(id).is_some_and(|(_, kept)| {
+            expiry_nanos <= kept.sessions_ended_through
+                || kept.ended_sessions.contains(&expiry_nanos)
+        })
+    }
+
     /// Whether the user who created this job was deleted since.
     pub(crate) fn is_orphan(&self, job: &Job) -> bool {
         let deleted = self.access.deleted.get(&job.user);

@@ -337,6 +337,7 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
                     ..Token::default()
                 }),
                 hash: vec![s.d],
+                ..Default::default()
             }),
             by_user: s.d.is_multiple_of(2),
         }),
@@ -358,6 +359,10 @@ pub(super) fn people(s: &Step, now: Timestamp, request_id: String) -> Kind {
         }),
         14 => Kind::DropAudit(store::DropAudit {
             through: u64::from(s.c),
+        }),
+        _ if s.c.is_multiple_of(2) => Kind::EndSession(store::EndSession {
+            token: token.to_string(),
+            expiry_nanos: i64::from(s.d) << 55,
         }),
         _ => Kind::DeleteToken(delete(token)),
     }

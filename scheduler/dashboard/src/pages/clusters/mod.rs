@@ -1,5 +1,6 @@
 //! The Clusters page and the page of one cluster: its nodes, its queue and its history.
 
+mod node_counts;
 mod queue;
 
 use std::collections::BTreeMap;
@@ -21,8 +22,9 @@ use crate::view::layout::Page;
 use crate::view::text::{
     above, cut, href, ids, last, length, link_below, moment, now, number, sentence,
 };
-use crate::view::widgets::{bar, card, crumbs};
+use crate::view::widgets::{card, crumbs};
 
+pub(crate) use node_counts::NodeCounts;
 pub(crate) use queue::{hold, release};
 
 /// Clusters in a card.
@@ -33,8 +35,13 @@ const ERROR: usize = 160;
 /// The list of clusters.
 pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
     let calls = visitor.calls();
-    let (clusters, queues) = tokio::join!(calls::clusters(&calls), calls::queue_lengths(&calls));
-    let clusters = clusters?;
+    let (clusters, nodes, queues) = tokio::join!(
+        calls::clusters(&calls),
+        calls::nodes(&calls),
+        calls::queue_lengths(&calls)
+    );
+    let (clusters, nodes) = (clusters?, nodes?);
+    let counts = NodeCounts::of(&nodes, &now());
     let body = html! {
         h1 { "Clusters" }
         section #list data-part {
@@ -51,26 +58,30 @@ pub(crate) async fn page(visitor: Visitor) -> Result<Response, Failure> {
                         }
                         td.wide { (state(cluster)) }
                         td.number { (of_wanted(cluster)) }
-                        td.bars { (node_bar(cluster)) }
+                        td.bars { (counts.bar(cluster)) }
                         td.number { @if let Ok(queues) = &queues { (queued(queues, cluster)) } }
                         td.wide { (cluster.node_class) }
                         td.wide { (scale(cluster)) }
                     } } }
                 }
-                ul.legend { li.used { "busy" } li.free { "idle" } li.broken { "unusable" } li.away { "preparing or leaving" } }
+                ul.legend { li.used { "busy" } li.free { "idle" } li.broken { "lost, silent or unusable" } li.away { "drained, reserved, preparing, leaving or off" } }
             }
         }
     };
     let page = Page {
         title: "Clusters",
         section: "/ui/clusters",
-        watches: &["workspaces/"],
+        watches: &["workspaces/", "nodes/"],
     };
     Ok(page.draw(&visitor, &body))
 }
 
 /// The first few clusters, for a card.
-pub(crate) fn brief(clusters: &[Cluster], queues: Option<&BTreeMap<String, u64>>) -> Html {
+pub(crate) fn brief(
+    clusters: &[Cluster],
+    counts: &NodeCounts<'_>,
+    queues: Option<&BTreeMap<String, u64>>,
+) -> Html {
     html! {
         @if clusters.is_empty() { p.quiet { "There are no clusters yet." } }
         @else {
@@ -79,7 +90,7 @@ pub(crate) fn brief(clusters: &[Cluster], queues: Option<&BTreeMap<String, u64>>
                 tbody { @for cluster in clusters.iter().take(BRIEF) { tr {
                     td.name { (link_below(&cluster.name)) }
                     td.number { (of_wanted(cluster)) }
-                    td.bars { (node_bar(cluster)) }
+                    td.bars { (counts.bar(cluster)) }
                     td.number { @if let Some(queues) = queues { (queued(queues, cluster)) } }
                 } } }
             }
@@ -104,7 +115,8 @@ pub(crate) async fn one(
     let is_own = visitor.rights().read(workspace_of(&name));
     let mut clusters = calls.clusters();
     let mut summaries = calls.summaries();
-    let (cluster, schedule, history) = tokio::join!(
+    let (nodes, cluster, schedule, history) = tokio::join!(
+        calls::nodes(&calls),
         clusters.get_cluster(GetClusterRequest { name: name.clone() }),
         summaries.get_cluster_schedule(GetClusterScheduleRequest { name: name.clone() }),
         async {
@@ -115,7 +127,7 @@ pub(crate) async fn one(
             }
         },
     );
-    let cluster = cluster?.into_inner();
+    let (cluster, nodes) = (cluster?.into_inner(), nodes?);
     let body = html! {
         (crumbs(&[("/ui/clusters", "Clusters")]))
         div.title #head data-part {
@@ -125,7 +137,7 @@ pub(crate) async fn one(
             @if is_own { (period.tabs()) }
         }
         div.halves {
-            section.card #facts data-part { (node_counts(&cluster)) }
+            section.card #facts data-part { (node_counts(&cluster, &NodeCounts::of(&nodes, &now))) }
             section.card #policy data-part { h2 { "Policy" } (policy(&cluster)) }
         }
         (card("queue", "Queue", &schedule, |it| queue::table(&visitor, &name, it.get_ref(), &now)))
@@ -139,18 +151,12 @@ pub(crate) async fn one(
     Ok(page.draw(&visitor, &body))
 }
 
-fn node_counts(cluster: &Cluster) -> Html {
-    let counts = cluster.node_state_counts.unwrap_or_default();
+fn node_counts(cluster: &Cluster, counts: &NodeCounts<'_>) -> Html {
     html! {
         header { h2 { "Nodes" } a href=(format!("/ui/nodes?cluster={}", ids(&cluster.name))) { "Node map" } }
         p.figure { strong { (number(cluster.current_node_count.into())) } " of " (number(cluster.target_node_count.into())) " requested" }
-        (node_bar(cluster))
-        ul.legend {
-            li.used { strong { (number(counts.running_node_count.into())) } " busy" }
-            li.free { strong { (number(counts.idle_node_count.into())) } " idle" }
-            li.broken { strong { (number(counts.unusable_node_count.into())) } " unusable" }
-            li.away { strong { (number((counts.preparing_node_count + counts.leaving_node_count).into())) } " preparing or leaving" }
-        }
+        (counts.bar(cluster))
+        (counts.legend(cluster))
         @if !cluster.allocation_reason.is_empty() { p.remark { (sentence(&cluster.allocation_reason)) } }
         (errors(&cluster.errors))
         p { a href=(format!("/ui/jobs?cluster={}", ids(&cluster.name))) { "All jobs of this cluster" } }
@@ -197,19 +203,6 @@ fn policy(cluster: &Cluster) -> Html {
 fn of_wanted(cluster: &Cluster) -> String {
     let [has, wants] = [cluster.current_node_count, cluster.target_node_count];
     format!("{} of {}", number(has.into()), number(wants.into()))
-}
-
-fn node_bar(cluster: &Cluster) -> Html {
-    let counts = cluster.node_state_counts.unwrap_or_default();
-    bar(&[
-        ("used", counts.running_node_count.into()),
-        ("free", counts.idle_node_count.into()),
-        ("broken", counts.unusable_node_count.into()),
-        (
-            "away",
-            (counts.preparing_node_count + counts.leaving_node_count).into(),
-        ),
-    ])
 }
 
 fn state(cluster: &Cluster) -> Html {

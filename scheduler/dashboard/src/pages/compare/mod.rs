@@ -13,7 +13,6 @@ use maud::{Html, html};
 use trainyard_proto::v1::ExecutionState;
 use trainyard_shared::job::accessors::{array_of, has_ended};
 use trainyard_shared::job::arguments::Argument;
-use trainyard_shared::job::log_metrics::short;
 
 use crate::assets;
 use crate::auth::visitor::Visitor;
@@ -111,7 +110,7 @@ fn verdict(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Argument>]
                         (ranking.order().word()) "."
                     },
                     Some((score, job)) => p.verdict {
-                        "Best: " a href=(href(&job.name)) { (trainyard_shared::job::accessors::short_name(job)) } " with " (ranking.metric) " " (short(score.best))
+                        "Best: " a href=(href(&job.name)) { (trainyard_shared::job::accessors::short_name(job)) } " with " (ranking.metric) " " (ranking.shown(score.best))
                         @if job.execution_state() != ExecutionState::Succeeded { " " (badge(job)) }
                         @for argument in arguments.iter().take(1).flatten().take(6) { " " span.tag { (cut(&argument.to_string(), 80)) } }
                     },

@@ -43,10 +43,15 @@ struct JobResult {
 }
 
 impl Results {
-    /// Adds a job with its best value.
-    pub(super) fn add(&mut self, job: &Job, value: f64) {
+    /// Adds a job with its best value, and the names and values to plot it against.
+    pub(super) fn add<'p>(
+        &mut self,
+        job: &Job,
+        value: f64,
+        parameters: impl Iterator<Item = (&'p str, &'p str)>,
+    ) {
         if self.0.len() < JOBS {
-            let parameters = of(job)
+            let parameters = parameters
                 .take(NAMES)
                 .map(|(name, value)| (name.to_owned(), cut(value, 200)));
             self.0.push(JobResult {
@@ -140,13 +145,11 @@ mod tests {
                 environment_variables: vec![variable],
                 ..JobSpec::default()
             };
-            results.add(
-                &Job {
-                    spec: Some(spec),
-                    ..Job::default()
-                },
-                1.0,
-            );
+            let job = Job {
+                spec: Some(spec),
+                ..Job::default()
+            };
+            results.add(&job, 1.0, of(&job));
         }
         let drawn = results.draw("loss").into_string();
         assert!(
@@ -173,7 +176,7 @@ mod tests {
                 spec: Some(spec),
                 ..Job::default()
             };
-            results.add(&job, 1.0);
+            results.add(&job, 1.0, of(&job));
         }
         assert!(results.0.iter().all(|one| one.parameters.len() == NAMES));
         let drawn = results.draw("loss").into_string();

@@ -6,7 +6,9 @@ use tonic::{Code, Status};
 use trainyard_http::Calls;
 use trainyard_proto::v1::{Job, ListJobsRequest};
 use trainyard_shared::job::arguments::{Argument, differences};
-use trainyard_shared::job::log_metrics::{COUNTERS, Direction, Score, metrics, relevance, resolve};
+use trainyard_shared::job::log_metrics::{
+    COUNTERS, Direction, Score, metrics, relevance, resolve, short,
+};
 
 use super::parameters::{self, Results};
 use super::query::{CompareQuery, ROWS};
@@ -32,7 +34,7 @@ pub(super) struct Ranking {
     pub(super) is_partial: bool,
     /// The best jobs, the best first.
     pub(super) best: Vec<(Score, Job)>,
-    /// Chosen jobs that have not printed the metric.
+    /// The first of the chosen jobs, or of the sweep's, that have not printed the metric.
     pub(super) unranked: Vec<Job>,
     pub(super) results: Results,
 }
@@ -76,6 +78,7 @@ impl Ranking {
         let mut ranking = Self::default();
         let Some(parent) = wanted.parent() else {
             ranking.add(get_all(calls, &wanted.jobs).await?, wanted);
+            ranking.results = ranking.by_arguments();
             return Ok(ranking);
         };
         let mut request = ListJobsRequest {
@@ -88,7 +91,8 @@ impl Ranking {
             ..ListJobsRequest::default()
         };
         for _ in 0..PAGES {
-            let page = calls::jobs(calls, request.clone()).await?;
+            let mut page = calls::jobs(calls, request.clone()).await?;
+            page.jobs.retain(|job| job.continued_by.is_empty());
             ranking.add(page.jobs, wanted);
             ranking.is_partial = !page.next_page_token.is_empty();
             if !ranking.is_partial {
@@ -126,18 +130,44 @@ impl Ranking {
         for job in jobs {
             self.jobs += 1;
             let Some(score) = Score::of(&job, &self.metric, self.order().is_least) else {
-                self.unranked
-                    .extend((!wanted.jobs.is_empty()).then_some(job));
+                let is_shown = !wanted.jobs.is_empty() || !wanted.array.is_empty();
+                self.unranked.extend(is_shown.then_some(job));
                 continue;
             };
             self.printed += 1;
             if !score.has_diverged && !score.is_unfinished {
-                self.results.add(&job, score.best);
+                self.results.add(&job, score.best, parameters::of(&job));
             }
             self.best.push((score, job));
         }
         self.best.sort_by(|(a, _), (b, _)| a.rank(b));
         self.best.truncate(ROWS);
+        self.unranked.truncate(ROWS - self.best.len());
+    }
+
+    /// The results by all that differs, because chosen jobs need not belong to a sweep.
+    fn by_arguments(&self) -> Results {
+        let mut results = Results::default();
+        for ((score, job), arguments) in self.best.iter().zip(self.arguments()) {
+            if !score.has_diverged && !score.is_unfinished {
+                results.add(
+                    job,
+                    score.best,
+                    arguments.iter().map(|it| (&*it.name, &*it.value)),
+                );
+            }
+        }
+        results
+    }
+
+    /// A job's best value, with all its digits if another job's would look the same.
+    pub(super) fn shown(&self, value: f64) -> String {
+        let (text, mut others) = (short(value), self.best.iter().map(|(score, _)| score.best));
+        if others.any(|other| other.total_cmp(&value).is_ne() && short(other) == text) {
+            value.to_string()
+        } else {
+            text
+        }
     }
 
     /// The order of the table, which needs one even while the direction is unknown.

@@ -59,7 +59,7 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Ar
                     @let label = label(job, jobs());
                     td { input type="checkbox" name="job" value=(ids(&job.name)) aria-label=(format!("Select {label}")); }
                     td.nowrap { @if place < LINES && score.is_some() { (sample(place)) " " } a href=(href(&job.name)) { (label) } }
-                    td.number { @if let Some(score) = score { strong { (short(score.best)) } } }
+                    td.number { @if let Some(score) = score { strong title=(score.best) { (ranking.shown(score.best)) } } }
                     td.number.diverged[score.is_some_and(|it| !it.last.is_finite())] { @if let Some(score) = score { (short(score.last)) } }
                     @for name in &names {
                         td.number { @if let Some(argument) = own.iter().find(|it| it.name == *name) { (cell(argument)) } }
@@ -68,7 +68,7 @@ pub(super) fn draw(wanted: &CompareQuery, ranking: &Ranking, arguments: &[Vec<Ar
                         (short(if direction.is_some() { other.best } else { other.last }))
                     } } }
                     td.number { (duration(job, &now)) }
-                    td.nowrap { (badge(job)) @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } }
+                    td.nowrap { (badge(job)) @if !job.continued_by.is_empty() { " " a.tag href=(href(&job.continued_by)) { "continued" } } @if score.is_some_and(|it| it.has_diverged) { " " span.tag.bad { "diverged" } }
                         @else if score.is_some_and(|score| score.is_unfinished) { " " span.tag { "unfinished pass" } } }
                 } } }
             } }

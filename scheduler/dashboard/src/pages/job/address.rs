@@ -5,7 +5,7 @@ use trainyard_proto::v1::{Job, StreamLogsRequest};
 use crate::view::text::href;
 
 /// The pairs of a URL's query.
-pub(super) type Pairs = [(String, String)];
+pub(crate) type Pairs = [(String, String)];
 
 /// Longest value, which is that of a path. Pages repeat the values in many links.
 const MAX_VALUE: usize = 4_096;
@@ -24,18 +24,18 @@ pub(super) fn number(query: &Pairs, key: &str) -> Option<u64> {
 
 /// The file and directory that an address names.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FileQuery {
+pub(crate) struct FileQuery {
     /// Empty: the first stdout file.
-    pub(super) file: String,
+    pub(crate) file: String,
     /// 0: the latest attempt.
     pub(super) attempt: u32,
     /// ID of an output directory. Empty: the logs.
     pub(super) output: String,
-    pub(super) directory: String,
+    pub(crate) directory: String,
 }
 
 impl FileQuery {
-    pub(super) fn read(query: &Pairs) -> Self {
+    pub(crate) fn read(query: &Pairs) -> Self {
         Self {
             file: value(query, "file").to_owned(),
             attempt: value(query, "attempt").parse().unwrap_or_default(),
@@ -60,6 +60,12 @@ impl FileQuery {
         self
     }
 
+    /// The file with its directory.
+    pub(crate) fn path(&self) -> String {
+        let path = format!("{}/{}", self.directory.trim_end_matches('/'), self.file);
+        path.trim_start_matches('/').to_owned()
+    }
+
     /// Another file of the same directory.
     pub(super) fn of_file(&self, file: &str) -> Self {
         Self {
@@ -76,7 +82,8 @@ impl FileQuery {
         }
     }
 
-    /// A URL for this file. `route` follows the job's path, and empty values are left out.
+    /// A URL for this file of a job or a storage. `route` follows its path, and empty values are
+    /// left out.
     pub(super) fn address(&self, job: &str, route: &str, more: &[(&str, &str)]) -> String {
         let attempt = if self.attempt > 0 {
             self.attempt.to_string()

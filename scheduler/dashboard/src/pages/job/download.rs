@@ -9,15 +9,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
-use http::HeaderValue;
+use http::HeaderName;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use trainyard_proto::v1::StreamLogsRequest;
 use trainyard_runtime::copy::{Flaw, Received};
 use trainyard_runtime::daemon::spawn;
 
-use super::address::{FileQuery, value};
+use super::address::{FileQuery, Pairs, value};
 use super::lookup::{Ids, name};
 use crate::auth::visitor::Visitor;
 use crate::data::calls::is_broken;
@@ -54,10 +55,7 @@ pub(crate) async fn download(
     // Read the first message now, while an error can still become an HTTP status.
     let mut pieces = client.stream_logs(request.clone()).await?.into_inner();
     let first = pieces.message().await?;
-    let inline = first
-        .as_ref()
-        .filter(|_| !value(&query, "inline").is_empty());
-    let image = inline.and_then(|piece| image_type(&piece.data));
+    let headers = headers(&query, first.as_ref().map_or(&[], |piece| &piece.data));
     let mut next = first.map(Ok);
     let (sender, receiver) = mpsc::channel::<Result<_, io::Error>>(1);
     spawn::spawn(async move {
@@ -100,14 +98,22 @@ pub(crate) async fn download(
             }
         }
     });
-    let mut response = Body::from_stream(ReceiverStream::new(receiver)).into_response();
-    let headers = response.headers_mut();
-    headers.insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static(image.unwrap_or("application/octet-stream")),
-    );
-    if image.is_none() {
-        headers.insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    }
-    Ok(response)
+    Ok((headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
+}
+
+/// The headers for the file that the query names, which starts with these bytes.
+pub(crate) fn headers(query: &Pairs, start: &[u8]) -> [(HeaderName, String); 2] {
+    let image = image_type(start).filter(|_| !value(query, "inline").is_empty());
+    let name = value(query, "file").rsplit('/').next().unwrap_or_default();
+    let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
+    let (media, how) = image.map_or(("application/octet-stream", "attachment"), |it| {
+        (it, "inline")
+    });
+    [
+        (CONTENT_TYPE, media.to_owned()),
+        (
+            CONTENT_DISPOSITION,
+            format!("{how}; filename*=UTF-8''{name}"),
+        ),
+    ]
 }

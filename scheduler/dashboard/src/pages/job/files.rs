@@ -1,4 +1,6 @@
-//! The Files tab: a directory of the job, and a preview of one text file or image.
+//! A directory of a job or a storage, and a preview of one text file or image.
+//!
+//! `owner` is the resource name of the job, or a [`Storage::name`].
 
 use maud::{Html, html};
 use prost_types::Timestamp;
@@ -12,11 +14,12 @@ use trainyard_shared::text::{escape, time};
 use super::address::{FileQuery, Pairs, value};
 use super::download::image_type;
 use super::{read, streams};
-use crate::view::text::{ago, bytes, now};
+use crate::data::storage_files::Storage;
+use crate::view::text::{ago, bytes, link, now};
 use crate::view::widgets::refused;
 
 /// Entries on a page.
-const FILES: usize = 200;
+pub(super) const FILES: usize = 200;
 /// Directories of the current path that are shown. The link of each repeats those before it.
 const PARTS: usize = 8;
 /// Bytes of a text that are shown.
@@ -24,36 +27,55 @@ const PREVIEW: u64 = 64 << 10;
 /// Largest image that is shown.
 const IMAGE: u64 = 32 << 20;
 
+/// The Files tab of a job.
 pub(super) async fn tab(calls: &Calls, job: &Job, query: &Pairs) -> Html {
-    let (wanted, after) = (FileQuery::read(query).within(job), value(query, "after"));
-    let (mut listing, mut shown) = (
-        html! { p.quiet { "The job has not started, so it has no files." } },
-        html! {},
-    );
-    if !job.attempts.is_empty() {
-        let found = read::page(calls, &job.name, &wanted, after).await;
-        let files = found.as_ref().map_or(&[][..], |page| &page.files);
-        if !wanted.file.is_empty() {
-            shown = preview(calls, job, &wanted, streams::find(files, &wanted.file)).await;
-        }
-        listing = html! {
-            (places(job, &wanted))
-            @match &found {
-                Err(status) if status.code() == Code::NotFound => p.quiet { (crate::view::text::sentence(status.message())) },
-                Err(status) => (refused(status)),
-                Ok(page) => (table(job, &wanted, files, after, &page.continue_after)),
-            }
-        };
+    if job.attempts.is_empty() {
+        return html! { div.file-browser {
+            section.card #files data-part { p.quiet { "The job has not started, so it has no files." } }
+        } };
     }
+    let wanted = FileQuery::read(query).within(job);
+    browser(
+        calls,
+        &job.name,
+        &wanted,
+        value(query, "after"),
+        places(job, &wanted),
+    )
+    .await
+}
+
+/// The entries that follow `after`, below `heading`.
+pub(crate) async fn browser(
+    calls: &Calls,
+    owner: &str,
+    wanted: &FileQuery,
+    after: &str,
+    heading: Html,
+) -> Html {
+    let found = read::page(calls, owner, wanted, after).await;
+    let files = found.as_ref().map_or(&[][..], |page| &page.files);
+    let shown = match wanted.file.as_str() {
+        "" => None,
+        file => Some(preview(calls, owner, wanted, streams::find(files, file)).await),
+    };
     html! {
         div.file-browser {
-            section.card #files data-part { (listing) }
-            @if !wanted.file.is_empty() { section.card #preview data-part { (shown) } }
+            section.card #files data-part {
+                (heading)
+                (path(owner, wanted))
+                @match &found {
+                    Err(status) if status.code() == Code::NotFound => p.quiet { (crate::view::text::sentence(status.message())) },
+                    Err(status) => (refused(status)),
+                    Ok(page) => (table(owner, wanted, files, after, &page.continue_after)),
+                }
+            }
+            @if let Some(shown) = shown { section.card #preview data-part { (shown) } }
         }
     }
 }
 
-/// The job's directories, and the path to the current one.
+/// The job's directories.
 fn places(job: &Job, wanted: &FileQuery) -> Html {
     let spec = expanded(job);
     let outputs = spec.output_directories.iter().map(|it| it.id.as_str());
@@ -66,7 +88,21 @@ fn places(job: &Job, wanted: &FileQuery) -> Html {
         output: output.to_owned(),
         ..FileQuery::logs(wanted.attempt)
     };
-    let address = |directory: &str| wanted.of_directory(directory).tab(&job.name, "files");
+    html! {
+        p.tabs {
+            @for (id, label) in roots {
+                a href=(root(id).tab(&job.name, "files")) aria-current=[(wanted.output == id).then_some("true")] { (label) }
+            }
+        }
+        @if !job.continued_by.is_empty() && !wanted.output.is_empty() {
+            p.remark { "These files are as " (link(&job.continued_by)) " has left them, which continued this job. Only the logs are this job's own." }
+        }
+    }
+}
+
+/// The path to the current directory.
+fn path(owner: &str, wanted: &FileQuery) -> Html {
+    let address = |directory: &str| wanted.of_directory(directory).tab(owner, "files");
     let parts: Vec<&str> = wanted
         .directory
         .split('/')
@@ -74,11 +110,6 @@ fn places(job: &Job, wanted: &FileQuery) -> Html {
         .collect();
     let path = |depth: usize| parts.get(..depth).unwrap_or_default().join("/");
     html! {
-        p.tabs {
-            @for (id, label) in roots {
-                a href=(root(id).tab(&job.name, "files")) aria-current=[(wanted.output == id).then_some("true")] { (label) }
-            }
-        }
         @if !parts.is_empty() {
             p.file-path {
                 a.button.small rel="up" href=(address(&path(parts.len() - 1))) { "↑ Up" }
@@ -90,7 +121,7 @@ fn places(job: &Job, wanted: &FileQuery) -> Html {
 }
 
 fn table(
-    job: &Job,
+    owner: &str,
     wanted: &FileQuery,
     files: &[FileInfo],
     after: &str,
@@ -105,14 +136,14 @@ fn table(
     let page = |after: &str| {
         wanted
             .of_file("")
-            .address(&job.name, "", &[("tab", "files"), ("after", after)])
+            .address(owner, "", &[("tab", "files"), ("after", after)])
     };
     let now = now();
     html! {
         @if shown.is_empty() { p.quiet { "This directory is empty." } } @else {
             table.plain {
                 thead { tr { th { "Name" } th.number { "Size" } th.number.wide { "Modified" } th {} } }
-                tbody { @for file in shown { (row(job, wanted, file, after, &now)) } }
+                tbody { @for file in shown { (row(owner, wanted, file, after, &now)) } }
             }
         }
         @if !after.is_empty() || !next.is_empty() {
@@ -124,7 +155,7 @@ fn table(
     }
 }
 
-fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Html {
+fn row(owner: &str, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timestamp) -> Html {
     let (name, own) = (escape::line(&file.name), wanted.of_file(&file.name));
     let modified = (file.modified_seconds > 0).then_some(time::from_seconds(file.modified_seconds));
     html! {
@@ -132,22 +163,22 @@ fn row(job: &Job, wanted: &FileQuery, file: &FileInfo, after: &str, now: &Timest
             td.name {
                 @if file.is_directory {
                     @let path = format!("{}/{}", wanted.directory.trim_end_matches('/'), file.name);
-                    a href=(wanted.of_directory(path.trim_start_matches('/')).tab(&job.name, "files")) { strong { (name) "/" } }
+                    a href=(wanted.of_directory(path.trim_start_matches('/')).tab(owner, "files")) { strong { (name) "/" } }
                 } @else {
-                    a href=(own.address(&job.name, "", &[("tab", "files"), ("after", after)])) { (name) }
+                    a href=(own.address(owner, "", &[("tab", "files"), ("after", after)])) { (name) }
                 }
             }
             td.number { @if !file.is_directory { (bytes(file.size_bytes)) } }
             td.number.wide.quiet { (ago(modified.as_ref(), now)) }
             td.number { @if !file.is_directory {
-                a href=(own.address(&job.name, "/file", &[])) download=(file.name) aria-label=(format!("Download {name}")) { "Download" }
+                a href=(own.address(owner, "/file", &[])) download=(file.name) aria-label=(format!("Download {name}")) { "Download" }
             } }
         }
     }
 }
 
-async fn preview(calls: &Calls, job: &Job, wanted: &FileQuery, info: Option<&FileInfo>) -> Html {
-    let start = read::bytes(calls, &job.name, wanted, 0, PREVIEW).await;
+async fn preview(calls: &Calls, owner: &str, wanted: &FileQuery, info: Option<&FileInfo>) -> Html {
+    let start = read::bytes(calls, owner, wanted, 0, PREVIEW).await;
     let name = escape::line(&wanted.file);
     // Changes with the file, so that the browser loads an image again.
     let version = info.map_or(1, |it| it.modified_seconds).to_string();
@@ -155,21 +186,21 @@ async fn preview(calls: &Calls, job: &Job, wanted: &FileQuery, info: Option<&Fil
         div.title {
             h2.name { (name) }
             span.space {}
-            a href=(wanted.address(&job.name, "/file", &[])) download=(wanted.file) { "Download" }
+            a href=(wanted.address(owner, "/file", &[])) download=(wanted.file) { "Download" }
         }
         @match start.as_deref() {
             Err(status) => (refused(status)),
             Ok([]) => p.quiet { "This file is empty." },
             Ok(data) if image_type(data).is_some() => {
                 @if info.is_some_and(|it| it.size_bytes > IMAGE) { p.quiet { "Images larger than " (bytes(IMAGE)) " are not shown." } }
-                @else { img src=(wanted.address(&job.name, "/file", &[("inline", &version)])) alt=(name); }
+                @else { img src=(wanted.address(owner, "/file", &[("inline", &version)])) alt=(name); }
             }
             Ok(data) if data.contains(&0) => p.quiet { "This is a binary file, which has no preview." },
             Ok(data) => {
                 pre.excerpt tabindex="0" { (read::plain_lines(data).join("\n")) }
                 p.quiet {
                     @if data.len() as u64 == PREVIEW { "These are the first " (bytes(PREVIEW)) ". " }
-                    a href=(wanted.tab(&job.name, "log")) { "Follow or search the whole file" }
+                    @if Storage::of(owner).is_none() { a href=(wanted.tab(owner, "log")) { "Follow or search the whole file" } }
                 }
             }
         }

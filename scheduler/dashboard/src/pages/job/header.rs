@@ -2,32 +2,29 @@
 
 use maud::{Html, html};
 use prost_types::Timestamp;
-use trainyard_proto::v1::{ExecutionState, Job, SchedulingPriority};
+use trainyard_proto::v1::{ExecutionState, Job};
 use trainyard_shared::job::accessors::array_of;
 use trainyard_shared::job::accessors::short_name;
-use trainyard_shared::job::file_pattern;
-use trainyard_shared::limits::UNLIMITED_TIME_S;
+use trainyard_shared::job::{file_pattern, trial};
 
 use super::attempts;
 use super::lookup::place;
 use crate::auth::rights::workspace_of;
 use crate::auth::visitor::Visitor;
+use crate::pages::change::form as change;
+use crate::pages::change::verb::Verb;
 use crate::pages::compare::parameters;
-use crate::view::job_state::{badge, cluster, size};
+use crate::view::job_state::{badge, cluster, limit_s, priority, size, time_limit};
 use crate::view::text::{
     ago, compare_address, cut, href, ids, jobs_of, last, length, link, seconds,
 };
-use crate::view::widgets::button;
 
 /// Parameters and dependencies that are named.
 const NAMED: usize = 12;
 
 pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Html {
-    let (address, rights, state) = (href(&job.name), visitor.rights(), job.execution_state());
+    let (rights, state) = (visitor.rights(), job.execution_state());
     let (workspace, experiment) = place(job);
-    let action = |verb: &str, text: &str, question| {
-        button(visitor, &format!("{address}/{verb}"), text, question)
-    };
     let array = job.array.as_ref().map_or("", |array| &array.uid);
     let is_of_set = job.array.iter().any(|array| !array.set.is_empty());
     html! {
@@ -39,18 +36,24 @@ pub(super) fn title(visitor: &Visitor, job: &Job, now: &Timestamp) -> Html {
         div.title #head data-part {
             h1 { (short_name(job)) }
             (badge(job))
+            @if let Some(trial) = trial::label(job) { span.tag { (trial.replace('-', " ")) } }
             @if state == ExecutionState::Terminating { span.quiet { "since " (ago(job.execution_state_transition_time.as_ref(), now)) } }
             span.space {}
             div.job-actions {
                 a.button href=(compare_address(workspace, experiment, array)) { @if array.is_empty() { "Compare" } @else if is_of_set { "Compare the set" } @else { "Compare the sweep" } }
-                @if rights.submit(workspace_of(&job.name)) { a.button href=(format!("/ui/submit?like={}", ids(&job.name))) { "Submit again…" } }
-                @if rights.retry(&job.name, &job.user) && state == ExecutionState::Queued {
-                    @if job.held { (action("release", "Release", None)) } @else { (action("hold", "Hold", None)) }
+                // A script is never returned.
+                @if rights.submit(workspace_of(&job.name)) && job.spec.iter().all(|spec| spec.slurm_settings.is_none()) {
+                    a.button href=(format!("/ui/submit?like={}{}", ids(&job.name), if is_of_set { "" } else { "&only=1" })) {
+                        @if is_of_set { "Submit the set again…" } @else { "Submit again…" }
+                    }
                 }
-                @if rights.end(&job.name, &job.user) && matches!(state, ExecutionState::Queued | ExecutionState::Running) {
-                    (action("terminate", "Cancel job", Some("Cancel this job?")))
+                @for verb in Verb::ALL.into_iter().filter(|verb| verb.changes(job) && verb.is_allowed(rights, &job.name, &job.user)) {
+                    @if is_of_set || verb.is_dangerous() || verb == Verb::Update {
+                        a.button href=(change::address_for_job(verb, &job.name)) {
+                            (verb.label()) @if is_of_set && verb != Verb::Delete { " the set" } @else if verb == Verb::Cancel { " job" } "…"
+                        }
+                    } @else { (change::button_for_job(visitor, verb, job)) }
                 }
-                @if rights.retry(&job.name, &job.user) && state == ExecutionState::Failed { (action("retry", "Retry", None)) }
             }
         }
     }
@@ -65,9 +68,6 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Html {
         .as_ref()
         .and_then(|it| it.image_source_registry.as_ref());
     let constraints = spec.constraints.clone().unwrap_or_default();
-    let limit = constraints
-        .max_wall_clock_time
-        .and_then(|it| u64::try_from(it.seconds).ok());
     let is_queued = job.execution_state() == ExecutionState::Queued;
     let attempt = job.attempts.last().filter(|_| !is_queued);
     let running = attempt
@@ -83,22 +83,14 @@ pub(super) fn facts(job: &Job, now: &Timestamp) -> Html {
             @if let Some(attempt) = attempt { (fact("Nodes", attempts::nodes(attempt))) }
             @if let Some(registry) = registry { (fact("Image", html! { (registry.image) })) }
             (fact("Toolkit", html! { (job.tool_type) }))
-            (fact("Priority", html! { (match spec.scheduling_priority() {
-                SchedulingPriority::Low => "low",
-                SchedulingPriority::High => "high",
-                _ => "normal",
-            }) }))
+            (fact("Priority", html! { (priority(job)) }))
             (fact("Created", ago(job.creation_time.as_ref(), now)))
-            @if info.start_time.is_some() && !is_queued { (fact("Started", ago(info.start_time.as_ref(), now))) }
+            @if info.start_time.is_some() && attempt.is_some() { (fact("Started", ago(info.start_time.as_ref(), now))) }
             @if info.end_time.is_some() { (fact("Finished", ago(info.end_time.as_ref(), now))) }
-            @if limit >= Some(UNLIMITED_TIME_S.unsigned_abs()) {
-                (fact("Time limit", html! { "unlimited" }))
-            } @else if let Some(limit) = limit {
-                (fact("Time limit", html! {
-                    (length(limit))
-                    @if let Some(start) = running { span.quiet { ", " (length(limit.saturating_sub(seconds(&start, now)))) " left" } }
-                }))
-            }
+            (fact("Time limit", html! {
+                (time_limit(job))
+                @if let Some((limit, start)) = limit_s(job).zip(running) { span.quiet { ", " (length(limit.saturating_sub(seconds(&start, now)))) " left" } }
+            }))
             @if constraints.max_retry_count > 0 { (fact("Retries", html! { (job.retry_count) " of " (constraints.max_retry_count) })) }
             @if let Some(array) = &job.array {
                 (fact(if array.set.is_empty() { "Array" } else { "Set" }, html! {

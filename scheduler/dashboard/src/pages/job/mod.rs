@@ -1,19 +1,18 @@
 //! The page of one job. Its state, the reason for it and its command come first, above tabs for
 //! everything else.
 
-pub(crate) mod actions;
 pub(crate) mod address;
 mod attempts;
 pub(crate) mod curves;
 mod definition;
 pub(crate) mod download;
 mod error;
-mod files;
+pub(crate) mod files;
 pub(crate) mod follow;
 mod header;
 mod log;
 pub(crate) mod log_metrics;
-mod lookup;
+pub(crate) mod lookup;
 mod read;
 pub(crate) mod resource_usage;
 mod scanner;

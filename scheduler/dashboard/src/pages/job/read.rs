@@ -1,5 +1,5 @@
-//! Lists a job's directories and reads bounded parts of its files. A page never waits long for a
-//! node.
+//! Lists the directories of a job or a storage, and reads bounded parts of its files. A page never
+//! waits long for a node.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use trainyard_proto::v1::{FileInfo, Job, ListJobFilesRequest, ListJobFilesRespon
 use trainyard_shared::text::escape;
 
 use super::address::FileQuery;
+use crate::data::storage_files::Storage;
 
 /// How long a page waits for a node.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -26,6 +27,10 @@ pub(super) async fn page(
     wanted: &FileQuery,
     after: &str,
 ) -> Result<ListJobFilesResponse, Status> {
+    if let Some(storage) = Storage::of(job) {
+        return in_time(storage.list(calls, &wanted.directory, after, super::files::FILES + 1))
+            .await;
+    }
     let mut client = calls.jobs();
     let request = ListJobFilesRequest {
         name: job.to_owned(),
@@ -65,6 +70,16 @@ pub(super) async fn bytes(
     let mut request = wanted.request(job, from, false);
     request.end_offset = from.saturating_add(length);
     let length = usize::try_from(length).unwrap_or(usize::MAX);
+    if let Some(storage) = Storage::of(job) {
+        return in_time(async {
+            storage
+                .open(calls, &wanted.path(), from)
+                .await?
+                .take(length)
+                .await
+        })
+        .await;
+    }
     in_time(async {
         let mut pieces = calls.jobs().stream_logs(request).await?.into_inner();
         let mut data = Vec::new();

@@ -40,6 +40,10 @@ pub(super) async fn draw(calls: &Calls, job: &Job, now: &Timestamp) -> Html {
     let (why, output, stacks) = tokio::join!(why, last_output(calls, job), stacks(calls, job));
     html! {
         (why)
+        @if !job.continued_by.is_empty() { p.remark { (link(&job.continued_by)) " has continued this job, and has taken over its files." } }
+        @if let Some(earlier) = job.continuation.as_ref().filter(|it| !it.job.is_empty()) {
+            p.quiet { "It has the files of " (link(&earlier.job)) ". The earlier logs and curves are on that job's page." }
+        }
         @if let Some(stall) = stall::of(job) {
             p.problem { strong { "Stalled: " } (stall::describe(stall)) ". " code { "trainyard job stacks" } " shows where each rank is." }
         }
@@ -64,7 +68,7 @@ fn ended(job: &Job) -> Html {
             @else if is_cancelled(job) { "The job was cancelled" @if !job.ended_by.is_empty() { " by " (job.ended_by) } }
             @else { "The job failed" }
             @if let Some(code) = info.exit_code.filter(|code| *code != 0) { " with exit code " (code) }
-            @if let Some((start, end)) = info.start_time.zip(info.end_time) { " after " (length(seconds(&start, &end))) }
+            @if let Some((start, end)) = info.start_time.zip(info.end_time).filter(|_| !job.attempts.is_empty()) { " after " (length(seconds(&start, &end))) }
             "."
         }
         @if let Some(reason) = trainyard_shared::job::accessors::cancel_reason(job) { p.remark { "Reason: " (reason) } }

@@ -5,10 +5,9 @@
 //! module only draws.
 
 mod brief;
-pub(crate) mod bulk;
-mod query;
+pub(crate) mod query;
 mod reasons;
-mod search_text;
+pub(crate) mod search_text;
 mod table;
 
 use axum::Extension;
@@ -24,10 +23,12 @@ use trainyard_shared::job::displayed_state::DisplayedState::{
 use trainyard_shared::text::time;
 
 use crate::assets;
-use crate::auth::visitor::{Visitor, hidden};
+use crate::auth::visitor::Visitor;
 use crate::data::search;
 use crate::data::waiting::ReasonCache;
 use crate::failure::Failure;
+use crate::pages::change::form as change;
+use crate::pages::change::verb::Verb;
 use crate::view::layout::Page;
 use crate::view::text::{count, cut, now, number, sentence};
 pub(crate) use brief::{brief, latest};
@@ -73,7 +74,15 @@ pub(crate) async fn page(
         now: now(),
     };
     let title = match rows.first().filter(|_| query.is_array()) {
-        Some(row) => format!("Array {}", table::pattern(row)),
+        Some(row) => format!(
+            "{} {}",
+            if table::is_of_set(row) {
+                "Set"
+            } else {
+                "Array"
+            },
+            table::pattern(row)
+        ),
         None => "Jobs".to_owned(),
     };
     let body = html! {
@@ -125,7 +134,7 @@ fn search_form(query: &JobQuery, error: Option<&String>) -> Html {
     html! {
         form.search method="get" action="/ui/jobs" role="search" {
             input type="search" name="q" value=(query.value("q")) aria-label="Search jobs" autocomplete="off" spellcheck="false"
-                placeholder="Name, lr-*, workspace/experiment, user = ann"
+                placeholder="Name, lr-*, workspace/experiment, user:ann"
                 aria-invalid=[error.map(|_| "true")] aria-describedby=[error.map(|_| "search-error")];
             @for (name, value) in kept { input type="hidden" name=(name) value=(value); }
             button type="submit" { "Search" }
@@ -144,6 +153,7 @@ fn search_form(query: &JobQuery, error: Option<&String>) -> Html {
                     dt { code { "resnet" } } dd { "Part of the name of a job, experiment or workspace, case-insensitive" }
                     dt { code { "lr-*" } } dd { "A pattern for the job's name, with * and ?" }
                     dt { code { "vision/resnet" } } dd { "The jobs of an experiment" }
+                    dt { code { "user:ann" } } dd { "The jobs of exactly this user" }
                     dt { code { "exit_code > 0" } }
                     dd { "A comparison as in " code { "trainyard job list --filter" } ", for example of user, cluster, priority, node_count or creation_time" }
                 }
@@ -156,12 +166,10 @@ fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> 
     let query = table.query;
     html! {
         @if let Some(row) = found.rows.first().filter(|_| query.is_array()) {
-            form.card.array-progress method="post" action="/ui/jobs" {
-                (hidden(visitor))
-                input type="hidden" name="query" value=(query.encoded());
+            div.card.array-progress {
                 (table::progress(&found.counts))
                 // With a search, the counts are not those of the whole array.
-                @if query.value("q").is_empty() { (table::cancel_all(row, &found.counts, table.rights)) }
+                @if query.value("q").is_empty() { span.actions { (table::whole_array(row, &found.counts, table.rights, true)) } }
             }
         }
         (quick_filters(visitor, query, found))
@@ -173,8 +181,7 @@ fn results(visitor: &Visitor, table: &Table<'_>, found: &SearchJobsResponse) -> 
                 @else { "There are no jobs yet." }
             }
         } @else {
-            form #bulk method="post" action="/ui/jobs" {
-                (hidden(visitor))
+            form #bulk method="get" action=(change::ADDRESS) {
                 input type="hidden" name="query" value=(query.encoded());
                 input type="hidden" name="time" value=[found.time.as_ref().map(time::format)];
                 (toolbar(visitor, found))
@@ -221,14 +228,9 @@ fn toolbar(visitor: &Visitor, found: &SearchJobsResponse) -> Html {
             span.space {}
             span.actions {
                 button.small type="submit" name="do" value="compare" { "Compare" }
-                @if may_change {
-                    button.small type="submit" name="do" value="hold" { "Hold" }
-                    button.small type="submit" name="do" value="release" { "Release" }
-                    button.small type="submit" name="do" value="retry" data-verb="Retry" { "Retry" }
-                }
                 // Users can cancel their own jobs even after they have lost their role.
-                @if may_change || found.own_jobs > 0 {
-                    button.small.danger type="submit" name="do" value="cancel" data-verb="Cancel" { "Cancel jobs" }
+                @for verb in Verb::ALL.into_iter().filter(|verb| may_change || *verb == Verb::Cancel && found.own_jobs > 0) {
+                    button.small.danger[verb.is_dangerous()] type="submit" name="do" value=(verb.name()) { (verb.label()) "…" }
                 }
             }
         }

@@ -19,11 +19,11 @@ const NEWEST_FIRST: &str = "-creation_time";
 
 /// The known parameters that are not empty.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct JobQuery(BTreeMap<String, String>);
+pub(crate) struct JobQuery(BTreeMap<String, String>);
 
 impl JobQuery {
     /// Reads the query part of an address, and ignores unknown parameters.
-    pub(super) fn read(query: &str) -> Self {
+    pub(crate) fn read(query: &str) -> Self {
         let pairs = form_urlencoded::parse(query.as_bytes());
         let mut all: BTreeMap<String, String> = pairs
             .map(|(key, value)| (key.into_owned(), value.trim().to_owned()))
@@ -50,13 +50,13 @@ impl JobQuery {
     }
 
     /// The value of a parameter; empty if it is not set.
-    pub(super) fn value(&self, name: &str) -> &str {
+    pub(crate) fn value(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
     /// The same list with one parameter changed or, for an empty value, removed. It starts at its
     /// first page.
-    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+    pub(crate) fn with(&self, name: &str, value: &str) -> Self {
         let mut other = self.0.clone();
         other.remove("page");
         match value {
@@ -78,7 +78,7 @@ impl JobQuery {
         query.extend_pairs(self.pairs()).finish()
     }
 
-    pub(super) fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         if self.0.is_empty() {
             "/ui/jobs".to_owned()
         } else {
@@ -121,7 +121,7 @@ impl JobQuery {
     }
 
     /// The request for this page, or a sentence about what cannot be read.
-    pub(super) fn request(&self) -> Result<SearchJobsRequest, String> {
+    pub(crate) fn request(&self) -> Result<SearchJobsRequest, String> {
         let any = |name| {
             Some(self.value(name))
                 .filter(|it| !it.is_empty())
@@ -142,8 +142,6 @@ impl JobQuery {
             filter: terms.join(" AND "),
             row_filter: match self.value("state") {
                 "" => String::new(),
-                "failed" => "state = failed AND state != cancelled".to_owned(),
-                "waiting" => term("state", "=", "queued"),
                 state => term("state", "=", state),
             },
             order_by: format!("{column} {}", if descending { "desc" } else { "asc" }),
@@ -154,7 +152,7 @@ impl JobQuery {
     }
 
     /// Address of the page that compares these jobs, if they belong to one array or experiment.
-    pub(super) fn compare(&self) -> Option<String> {
+    pub(crate) fn compare(&self) -> Option<String> {
         let (workspace, experiment) = (self.value("workspace"), self.value("experiment"));
         let is_one = !workspace.is_empty() && !experiment.is_empty();
         is_one.then(|| text::compare_address(workspace, experiment, self.value("array")))
@@ -173,7 +171,7 @@ mod tests {
         let expected = SearchJobsRequest {
             parent: "workspaces/w/experiments/e".to_owned(),
             filter: r#"name ~ "lr-*" AND user = "a\"""#.to_owned(),
-            row_filter: "state = failed AND state != cancelled".to_owned(),
+            row_filter: "state = \"failed\"".to_owned(),
             order_by: "gpus desc".to_owned(),
             fold_arrays: true,
             skip: 100,

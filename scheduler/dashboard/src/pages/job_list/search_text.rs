@@ -14,8 +14,6 @@ use crate::view::text::{cut, ids};
 
 /// Longer operators come before their prefixes.
 const OPERATORS: [&str; 8] = ["!=", "<=", ">=", "=", "<", ">", ":", "~"];
-/// Fields in which "contains" has no meaning, so that `state:failed` means `state = failed`.
-const EXACT: [&str; 5] = ["state", "priority", "node_count", "exit_code", "number"];
 
 /// The comparisons that the text stands for, or a sentence about its first error.
 pub(super) fn terms(text: &str) -> Result<Vec<String>, String> {
@@ -94,7 +92,6 @@ fn comparison(field: &str, operator: &str, value: &str) -> Result<String, String
         "experiment" if is_match && value.contains('/') => name_term(value),
         "experiment" if is_match => term("path", "~", &format!("*/{value}/*")),
         "name" | "user" | "cluster" if is_match && is_pattern(value) => term(&field, "~", value),
-        exact if operator == ":" && EXACT.contains(&exact) => term(exact, "=", value),
         _ => term(&field, operator, value),
     })
 }
@@ -121,7 +118,7 @@ fn is_pattern(text: &str) -> bool {
 }
 
 /// One comparison. The value is quoted, so it cannot add another comparison.
-pub(super) fn term(field: &str, operator: &str, value: &str) -> String {
+pub(crate) fn term(field: &str, operator: &str, value: &str) -> String {
     let value = value.replace('\\', "\\\\").replace('"', "\\\"");
     format!("{field} {operator} \"{value}\"")
 }
@@ -141,7 +138,7 @@ mod tests {
             ("workspaces/w/experiments/e/jobs/j", r#"path ~ "w/e/j""#),
             ("experiment:e", r#"path ~ "*/e/*""#),
             ("name = lr-?", r#"name ~ "lr-?""#),
-            ("State:failed lr", r#"state = "failed" AND text ~ "*lr*""#),
+            ("State:failed lr", r#"state : "failed" AND text ~ "*lr*""#),
             (
                 r#"exit_code!=0 AND user = 'a "b"' creation_time > 2031-05-17T08:30:00Z"#,
                 r#"exit_code != "0" AND user = "a \"b\"" AND creation_time > "2031-05-17T08:30:00Z""#,

@@ -13,13 +13,17 @@ use trainyard_shared::job::log_metrics::short;
 
 use super::query::JobQuery;
 use super::reasons::Reasons;
-use crate::auth::rights::Rights;
+use crate::auth::rights::{Rights, workspace_of};
+use crate::pages::change::form as change;
+use crate::pages::change::verb::Verb;
 use crate::view::job_state::{cause, job_badge};
 use crate::view::text::{above, ago, count, cut, href, ids, last, length, number, seconds};
 use crate::view::widgets::{bar, estimate};
 
 /// Most parameters that get a column.
 const PARAMETERS: usize = 6;
+/// Characters of an exception that a row shows.
+const EXCEPTION: usize = 80;
 /// The parts of a progress bar: the class that colours it, and the states that it covers.
 const PARTS: [(&str, &[DisplayedState]); 5] = [
     ("succeeded", &[Succeeded]),
@@ -83,15 +87,39 @@ fn array_key(row: &JobRow) -> String {
     format!("{}/{uid}", above(&row.name))
 }
 
-/// A button that cancels the whole array of a job, if the visitor may and there is something to
-/// cancel.
-pub(super) fn cancel_all(row: &JobRow, counts: &BTreeMap<String, u64>, rights: &Rights) -> Html {
-    let unfinished = sum(counts, &[Running, Stalled, Idle, Queued, Held]);
+pub(super) fn is_of_set(row: &JobRow) -> bool {
+    row.array.iter().any(|array| !array.set.is_empty())
+}
+
+/// What the visitor can do to the whole array of a job. A row has room only for the urgent actions.
+pub(super) fn whole_array(
+    row: &JobRow,
+    counts: &BTreeMap<String, u64>,
+    rights: &Rights,
+    has_room: bool,
+) -> Html {
+    let unfinished = sum(counts, &[Running, Stalled, Idle, Queued, Held]) > 0;
+    let offers = [
+        (
+            Verb::Retry,
+            if sum(counts, &[Cancelled]) > 0 {
+                "Retry failed and cancelled…"
+            } else {
+                "Retry failed…"
+            },
+            sum(counts, &[Failed, Cancelled]) > 0,
+        ),
+        (Verb::Update, "Change all…", unfinished && has_room),
+        (Verb::Cancel, "Cancel all…", unfinished),
+        (Verb::Delete, "Delete all…", has_room),
+    ];
     html! {
-        @if unfinished > 0 && rights.end(&row.name, &row.user) {
-            @let question = format!("Cancel {} of {}?", count(unfinished, "unfinished job"), pattern(row));
-            button.small.danger type="submit" name="cancel-array" value=(array_key(row)) data-confirm=(question) { "Cancel all" }
+        @if has_room && rights.submit(workspace_of(&row.name)) {
+            a.button.small href=(format!("/ui/submit?like={}", ids(&row.name))) { "Submit again…" }
         }
+        @for (verb, text, applies) in offers { @if applies && verb.is_allowed(rights, &row.name, &row.user) {
+            a.button.small href=(change::address_for_array(verb, &array_key(row))) { (text) }
+        } }
     }
 }
 
@@ -99,7 +127,6 @@ impl Table<'_> {
     pub(super) fn draw(&self) -> Html {
         let parameters = self.parameters();
         // All jobs of an array have the same user, cluster and age. Those of a set may not.
-        let is_of_set = |row: &JobRow| row.array.iter().any(|array| !array.set.is_empty());
         let is_mixed = !self.query.is_array() || self.rows.iter().any(is_of_set);
         html! {
             div.scroll { table.list.jobs {
@@ -212,7 +239,7 @@ impl Table<'_> {
             (progress(&row.array_counts))
             span.actions {
                 a href=[array_list(self.query, row).compare()] { "Compare" }
-                (cancel_all(row, &row.array_counts, self.rights))
+                (whole_array(row, &row.array_counts, self.rights, false))
             }
         }
     }
@@ -247,9 +274,12 @@ pub(super) fn details_of_job(row: &JobRow, reasons: &Reasons, now: &Timestamp) -
             Held => "On hold",
             Stalled => "No progress",
             Idle => "Its GPUs are idle",
+            Failed if !row.exception.is_empty() => span title=(row.exception) { (cut(&row.exception, EXCEPTION)) },
             Failed => (cause(row.exit_code, &row.error_code)),
             _ => {},
         }
+        @if !row.trial.is_empty() { " " span.tag.bad[row.trial == "trial-failed"] { (row.trial.replace('-', " ")) } }
+        @if !row.continued_by.is_empty() { " " a.tag href=(href(&row.continued_by)) { "continued" } }
     }
 }
 
@@ -290,6 +320,7 @@ fn gpus(row: &JobRow) -> Html {
         Running | Terminating
     );
     html! {
+        @if row.jobs > 1 && !is_running && is_of_set(row) { span.quiet { "up to " } }
         @match row.gpus {
             Some(gpus) => (number(gpus.into())),
             None => span.quiet title="The job takes whole nodes" { (count(row.node_count.into(), "node")) },

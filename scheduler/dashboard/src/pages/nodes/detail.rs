@@ -1,16 +1,17 @@
 //! The page of one node: its hardware, jobs, problems and maintenance actions.
 
-use axum::extract::Path;
+use axum::extract::{Path, RawQuery};
 use axum::response::{self, Response};
 use maud::{Html, html};
 use prost_types::Timestamp;
 use trainyard_proto::v1::{GetNodeRequest, ListNodeMetricsRequest, Node, NodeMetrics, NodeState};
 use trainyard_shared::health::{self, Kind, Severity};
 
+use super::actions::OUTDATED;
+use super::maintenance;
 use super::map::{Jobs, boxes, sample};
 use super::table::test_result;
-use crate::actions::is_drain;
-use crate::auth::visitor::{Visitor, hidden};
+use crate::auth::visitor::Visitor;
 use crate::data::{calls, holdings};
 use crate::failure::Failure;
 use crate::pages::events;
@@ -19,14 +20,18 @@ use crate::view::node_state::{Condition, reservation};
 use crate::view::text::{
     ago, bytes, count, gpus, href, last, length, link, moment, now, relative, sentence,
 };
-use crate::view::widgets::{bar, button, card, crumbs};
+use crate::view::widgets::{bar, card, crumbs, posted};
 
 /// Events that are read. They include those of the nodes whose names start with this node's name.
 const EVENTS: u32 = 1_000;
 /// Events on the page.
 const SHOWN_EVENTS: usize = 10;
 
-pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Response, Failure> {
+pub(crate) async fn page(
+    visitor: Visitor,
+    Path(id): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Failure> {
     let calls = visitor.calls();
     let name = format!("nodes/{id}");
     let mut client = calls.nodes();
@@ -49,6 +54,13 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
         Condition::Drained => health::drain(&node, &now).and_then(|it| it.start_time),
         Condition::Reserved => reservation(&node, &now).and_then(|it| it.start_time),
         Condition::Silent => node.silent_since,
+        Condition::Idle => [node.idle_since, node.state_transition_time]
+            .into_iter()
+            .flatten()
+            .max_by_key(|time| time.seconds),
+        // Neither is a state of its own, so its start is not recorded.
+        Condition::Busy | Condition::Leaving => None,
+        Condition::Off => node.power_state_transition_time,
         _ => node.state_transition_time,
     };
     let body = html! {
@@ -56,7 +68,11 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
         div.title #head data-part {
             h1 { (last(&node.name)) }
             (condition.badge())
-            span.quiet { (ago(since.as_ref(), &now)) }
+            @if since.is_some() { span.quiet { "since " (ago(since.as_ref(), &now)) } }
+        }
+        @if query.as_deref() == Some(OUTDATED) {
+            p.remark role="status" { "That drain or reservation had already been ended or changed, so your request changed nothing." }
+            (posted(&href(&name)))
         }
         div.columns {
             div {
@@ -86,7 +102,7 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
                         div #use data-load=(format!("{}/metrics", href(&name))) data-every="true" { p.quiet { "Loading…" } }
                     }
                 }
-                section.card #actions data-part { h2 { "Maintenance" } (maintenance(visitor.rights().operate().then_some(&visitor), &node, condition, &now)) }
+                section.card #actions data-part { h2 { "Maintenance" } (maintenance::draw(&visitor, &node, condition, &now)) }
             }
             div {
                 section.card #facts data-part { h2 { "Host" } (host(&node, &now)) }
@@ -97,7 +113,7 @@ pub(crate) async fn page(visitor: Visitor, Path(id): Path<String>) -> Result<Res
     let page = Page {
         title: last(&node.name),
         section: "/ui/nodes",
-        watches: &[name.as_str()],
+        watches: &[name.as_str(), "workspaces/"],
     };
     Ok(page.draw(&visitor, &body))
 }
@@ -153,7 +169,7 @@ fn current_use(node: &NodeMetrics) -> Html {
         } }
     };
     html! {
-        @if !node.error.is_empty() { p.quiet { (node.error) } }
+        @if !node.error.is_empty() { p.problem { "The node has not answered (" (node.error) ")." } }
         @else {
             table.plain {
                 thead { tr { th { "Device" } th { "Utilisation" } th.number { "Memory" } } }
@@ -165,49 +181,6 @@ fn current_use(node: &NodeMetrics) -> Html {
                 }
             }
         }
-    }
-}
-
-/// The node's reservations, and the actions available to operators.
-fn maintenance(
-    operator: Option<&Visitor>,
-    node: &Node,
-    condition: Condition,
-    now: &Timestamp,
-) -> Html {
-    let lasting = reservation(node, now);
-    html! {
-        @for reservation in &node.reservations {
-            p {
-                @if reservation.workspace.is_empty() { "Drained" } @else { "Reserved for " (last(&reservation.workspace)) }
-                " from " (moment(reservation.start_time.as_ref()))
-                @if let Some(end) = &reservation.end_time { " to " (moment(Some(end))) }
-                @if !reservation.user.is_empty() { " by " (reservation.user) }
-                @if !reservation.reason.is_empty() { ": " (reservation.reason) }
-                @if let Some(deadline) = &reservation.deadline { ", deadline " (moment(Some(deadline))) }
-            }
-        }
-        @match operator {
-            None if node.reservations.is_empty() => p.quiet { "No maintenance is scheduled. Operators can drain the node." },
-            None => {},
-            Some(visitor) => (offers(visitor, node, condition, lasting.is_some())),
-        }
-    }
-}
-
-fn offers(visitor: &Visitor, node: &Node, condition: Condition, is_reserved: bool) -> Html {
-    let address = href(&node.name);
-    html! {
-        @if !is_reserved {
-            form.inline method="post" action=(format!("{address}/drain")) {
-                (hidden(visitor))
-                label { "Reason " input name="reason" required maxlength="200" autocomplete="off"; }
-                button type="submit" { "Drain" }
-            }
-            p.quiet { "A drained node accepts no new jobs. Running jobs continue until they finish." }
-        }
-        @if node.reservations.iter().any(is_drain) { (button(visitor, &format!("{address}/undrain"), "Undrain", None)) }
-        @if condition == Condition::Unusable { (button(visitor, &format!("{address}/retry"), "Retry setup", None)) }
     }
 }
 

@@ -1,6 +1,8 @@
 //! The Nodes page: a map of all GPUs, coloured by job and node state, or a table.
 
+pub(crate) mod actions;
 mod detail;
+mod maintenance;
 mod map;
 mod table;
 

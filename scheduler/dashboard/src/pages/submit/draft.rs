@@ -5,37 +5,32 @@
 
 use std::collections::BTreeMap;
 
-use trainyard_proto::v1::{
-    ContainerSettings, CustomToolkitSettings, EnvironmentVariable, ImageSourceRegistry, Job,
-    JobConstraints, JobSpec, ResourcesPerNode, SchedulingPriority,
-};
-use trainyard_shared::job::accessors::clusters;
-use trainyard_shared::job::storage::hide_directories;
+use serde_json::{Value, json};
+use trainyard_proto::v1::EnvironmentVariable;
 use trainyard_shared::text::json::to_json;
-use trainyard_shared::text::{duration, env_file};
+use trainyard_shared::text::{env_file, yaml};
 
 use crate::actions::Action;
-use crate::view::text::{above, ids, last};
 
-/// The fields that every job needs.
-const COMMON: [&str; 5] = ["place", "cluster", "name", "create", "text"];
-/// The other fields, each with the part of a job file that it sets.
-const FIELDS: [(&str, &str); 12] = [
-    ("command", "customToolkitSettings"),
-    ("gpus", "resourcesPerNode.gpus"),
-    ("cpus", "resourcesPerNode.cpus"),
-    ("memory", "resourcesPerNode.memoryGB"),
-    ("nodes", "nodeCount"),
-    ("time", "constraints.maxWallClockTime"),
-    ("retries", "constraints.maxRetryCount"),
-    ("image", "containerSettings"),
-    ("directory", "workingDirectory"),
-    ("logs", "stdOutErrPathPrefix"),
-    ("environment", "environmentVariables"),
-    ("priority", "schedulingPriority"),
+/// The fields of both tabs, and the job file.
+const COMMON: [&str; 6] = ["place", "cluster", "name", "exists", "create", "text"];
+/// The command of a job file that is made from an empty form.
+const EXAMPLE: &str = "nvidia-smi";
+/// The other fields, each with its key in a job file and the part of a job that it sets.
+const FIELDS: [(&str, &str, &str); 12] = [
+    ("command", "command", "customToolkitSettings"),
+    ("image", "image", "containerSettings"),
+    ("gpus", "gpus", "resourcesPerNode.gpus"),
+    ("nodes", "nodes", "nodeCount"),
+    ("time", "time", "constraints.maxWallClockTime"),
+    ("cpus", "cpus", "resourcesPerNode.cpus"),
+    ("memory", "memory", "resourcesPerNode.memory"),
+    ("retries", "retries", "constraints.maxRetryCount"),
+    ("priority", "schedulingPriority", "schedulingPriority"),
+    ("directory", "workingDirectory", "workingDirectory"),
+    ("logs", "stdOutErrPathPrefix", "stdOutErrPathPrefix"),
+    ("environment", "env", "environmentVariables"),
 ];
-/// Longest name of a job.
-const MAX_NAME: usize = 64;
 
 /// An error or a warning.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,40 +72,18 @@ impl Draft {
             is_file: action.names().any(|name| name == "text"),
             ..Self::default()
         };
-        for name in COMMON.into_iter().chain(FIELDS.map(|(name, _)| name)) {
+        for name in COMMON.into_iter().chain(FIELDS.map(|(name, ..)| name)) {
             let value = action.field(name).replace("\r\n", "\n");
             draft.set(name, if name == "text" { &value } else { value.trim() });
         }
         draft
     }
 
-    /// A job file with the specification of an existing job.
-    pub(super) fn like(job: Job) -> Self {
-        let mut draft = Self {
+    pub(super) fn of_file(text: &str) -> Self {
+        Self {
+            values: BTreeMap::from([("text", text.to_owned())]),
             is_file: true,
-            ..Self::default()
-        };
-        let mut spec = job.spec.unwrap_or_default();
-        if let [only] = clusters(&spec) {
-            draft.set("cluster", &ids(&only.id));
         }
-        spec.cluster = None;
-        hide_directories(&mut spec);
-        let shapes = spec
-            .shapes
-            .iter_mut()
-            .flat_map(|shape| &mut shape.resources_per_node);
-        for resources in shapes.chain(&mut spec.resources_per_node) {
-            (
-                resources.cpus_left_per_gpu,
-                resources.memory_gb_left_per_gpu,
-                resources.charged_gpus,
-            ) = (0, 0, 0);
-        }
-        draft.set("place", &above(&job.name));
-        draft.set("name", &next_name(last(&job.name)));
-        draft.set("text", &yaml(&spec));
-        draft
     }
 
     pub(super) fn get(&self, name: &str) -> &str {
@@ -137,11 +110,15 @@ impl Draft {
             ("name", "job_id"),
             ("place", "parent"),
             ("cluster", "cluster"),
+            ("exists", "ifExists"),
         ];
         let common = common.into_iter().find(|(_, known)| *known == path);
         let own = FIELDS
             .into_iter()
-            .find(|(_, known)| !self.is_file && path.starts_with(known));
+            .find(|(_, key, long)| {
+                !self.is_file && (path.starts_with(key) || path.starts_with(long))
+            })
+            .map(|(name, _, long)| (name, long));
         if let Some((field, _)) = common.or(own) {
             return Remark::at(field, message);
         }
@@ -161,86 +138,78 @@ impl Draft {
         if self.is_file {
             return Ok(self.get("text").to_owned());
         }
-        let mut errors = Vec::new();
-        let mut number = |field| match self.get(field) {
-            "" => None,
-            text => text
-                .parse::<u32>()
-                .inspect_err(|_| errors.push(Remark::at(field, "Enter a whole number, 0 or more.")))
-                .ok(),
-        };
-        let [nodes, gpus, cpus, memory, retries] =
-            ["nodes", "gpus", "cpus", "memory", "retries"].map(&mut number);
-        let limit = Some(self.get("time"))
-            .filter(|text| !text.is_empty())
-            .and_then(|text| {
-                duration::parse(text)
-                    .map_err(|error| errors.push(Remark::at("time", error.to_string())))
-                    .ok()
-            });
-        let environment_variables =
-            variables(self.get("environment")).unwrap_or_else(|(line, problem)| {
-                errors.push(Remark::at(
-                    "environment",
-                    format!("Line {line}: {problem}."),
-                ));
-                Vec::new()
-            });
-        if self.get("gpus").is_empty() && (cpus.is_some() || memory.is_some()) {
-            errors.push(Remark::at(
-                "gpus",
-                "Enter a number of GPUs, which can be 0, to reserve CPUs or memory.",
-            ));
-        }
-        // The file would omit a zero, and so get the default.
-        if nodes == Some(0) {
-            errors.push(Remark::at("nodes", "A job needs at least one node."));
-        }
-        if !errors.is_empty() {
-            return Err(errors);
-        }
-        let node_count = nodes.unwrap_or(1);
-        let image = Some(self.get("image")).filter(|image| !image.is_empty());
-        let spec = JobSpec {
-            node_count,
-            scheduling_priority: match self.get("priority") {
-                "low" => SchedulingPriority::Low,
-                "high" => SchedulingPriority::High,
-                _ => SchedulingPriority::Unspecified,
+        self.file_of_fields()
+    }
+
+    fn file_of_fields(&self) -> Result<String, Vec<Remark>> {
+        let environment = variables(self.get("environment")).map_err(|(line, problem)| {
+            vec![Remark::at(
+                "environment",
+                format!("Line {line}: {problem}."),
+            )]
+        })?;
+        let mut text = String::new();
+        let mut add = |key: &str, value: Value| text += &yaml::to_string(&json!({key: value}));
+        for (name, key, _) in FIELDS {
+            match (name, self.get(name)) {
+                (_, "") => {}
+                // Only the long form expands all variables of the node.
+                ("environment", _) if environment.iter().any(|it| it.value.contains('$')) => {
+                    add(
+                        "environmentVariables",
+                        environment.iter().map(to_json).collect(),
+                    );
+                }
+                ("environment", _) => {
+                    let pairs = environment
+                        .iter()
+                        .map(|it| (it.name.clone(), it.value.clone()));
+                    add(key, pairs.collect());
+                }
+                ("gpus" | "nodes" | "cpus" | "retries", value) => {
+                    add(
+                        key,
+                        value
+                            .parse::<u32>()
+                            .map_or_else(|_| value.into(), Value::from),
+                    );
+                }
+                (_, value) => add(key, value.into()),
             }
-            .into(),
-            custom_toolkit_settings: Some(CustomToolkitSettings {
-                command_line: self.get("command").to_owned(),
-                each_node: node_count > 1,
-            }),
-            container_settings: image.map(|image| {
-                Box::new(ContainerSettings {
-                    image_source_registry: Some(ImageSourceRegistry {
-                        image: image.to_owned(),
-                        ..ImageSourceRegistry::default()
-                    }),
-                    ..ContainerSettings::default()
-                })
-            }),
-            resources_per_node: gpus.map(|gpus| ResourcesPerNode {
-                gpus: Some(gpus),
-                cpus: cpus.unwrap_or(0),
-                memory_gb: memory.unwrap_or(0),
-                ..ResourcesPerNode::default()
-            }),
-            constraints: (limit.is_some() || retries.is_some()).then(|| {
-                Box::new(JobConstraints {
-                    max_wall_clock_time: limit,
-                    max_retry_count: retries.unwrap_or(0),
-                    ..JobConstraints::default()
-                })
-            }),
-            working_directory: self.get("directory").to_owned(),
-            std_out_err_path_prefix: self.get("logs").to_owned(),
-            environment_variables,
-            ..JobSpec::default()
-        };
-        Ok(yaml(&spec))
+        }
+        if self.get("nodes").parse().is_ok_and(|nodes: u32| nodes > 1) {
+            add("eachNode", true.into());
+        }
+        Ok(text)
+    }
+
+    pub(super) fn switch_to_file(&mut self) -> Result<(), Vec<Remark>> {
+        if !self.is_file && self.get("command").is_empty() {
+            self.set("command", EXAMPLE);
+        }
+        self.set("text", &self.file()?);
+        self.is_file = true;
+        Ok(())
+    }
+
+    /// Refuses if the fields describe another job than the file.
+    pub(super) fn switch_to_form(&mut self) -> Result<(), Vec<Remark>> {
+        let text = self.get("text").trim();
+        if !text.is_empty() && !self.file_of_fields().is_ok_and(|made| made.trim() == text) {
+            let text = "The form cannot show a job file that was edited or filled in. Go on with the file, or click \"New job\" for an empty form.";
+            return Err(vec![Remark {
+                place: Place::Job,
+                text: text.to_owned(),
+            }]);
+        }
+        self.is_file = false;
+        Ok(())
+    }
+
+    /// The fields that the tab of the job file must keep for the other.
+    pub(super) fn others(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let fields = FIELDS.into_iter().filter(|_| self.is_file);
+        fields.map(|(name, ..)| (name, self.get(name)))
     }
 }
 
@@ -262,27 +231,6 @@ fn variables(text: &str) -> Result<Vec<EnvironmentVariable>, (usize, String)> {
         })
     };
     env_file::parse(text)?.into_iter().map(variable).collect()
-}
-
-fn yaml(spec: &JobSpec) -> String {
-    trainyard_shared::text::yaml::to_string(&to_json(spec))
-}
-
-/// A name for the next run of a job: `train-again`, then `train-again2`.
-fn next_name(id: &str) -> String {
-    let numbered = id
-        .rsplit_once("-again")
-        .and_then(|(stem, number)| match number {
-            "" => Some((stem, 1)),
-            number => Some((stem, u64::from(number.parse::<u32>().ok()?))),
-        });
-    let (stem, suffix) = numbered.map_or((id, "-again".to_owned()), |(stem, number)| {
-        (stem, format!("-again{}", number + 1))
-    });
-    stem.chars()
-        .take(MAX_NAME - suffix.len())
-        .collect::<String>()
-        + &suffix
 }
 
 #[cfg(test)]
@@ -333,38 +281,17 @@ mod tests {
             (settings.command_line.as_str(), settings.each_node),
             (command, true)
         );
-
-        let again = Draft::like(Job {
-            spec: Some(spec.clone()),
-            ..Job::default()
-        });
-        assert!(again.get("text").contains("nodeCount: 2\n"));
-        assert_eq!(
-            file::job_file("file", again.get("text"), Format::Yaml)
-                .unwrap()
-                .message,
-            spec
-        );
     }
 
     #[test]
-    fn each_unreadable_field_is_named() {
-        let fields = draft(&[
-            ("nodes", "-1"),
-            ("time", "4"),
-            ("environment", "A"),
-            ("cpus", "2"),
-        ]);
-        let places: Vec<Place> = fields
-            .file()
-            .unwrap_err()
-            .iter()
-            .map(|it| it.place)
-            .collect();
-        assert_eq!(
-            places,
-            ["nodes", "time", "environment", "gpus"].map(Place::Field)
-        );
+    fn both_tabs_always_describe_the_same_job() {
+        let mut draft = draft(&[("command", "echo one")]);
+        draft.switch_to_file().unwrap();
+        draft.switch_to_form().unwrap();
+        draft.switch_to_file().unwrap();
+        draft.set("text", "command: echo two\n");
+        draft.switch_to_form().unwrap_err();
+        assert_eq!(draft.file().unwrap(), "command: echo two\n");
     }
 
     #[test]
@@ -376,11 +303,22 @@ mod tests {
     }
 
     #[test]
-    fn the_next_name_is_new_and_fits() {
-        assert_eq!(next_name("train"), "train-again");
-        assert_eq!(next_name("train-again"), "train-again2");
-        assert_eq!(next_name("train-again9"), "train-again10");
-        assert_eq!(next_name(&"a".repeat(MAX_NAME)).len(), MAX_NAME);
+    fn each_unreadable_field_is_named() {
+        for (name, value) in [
+            ("nodes", "-1"),
+            ("nodes", "0"),
+            ("time", "soon"),
+            ("gpus", "-"),
+            ("memory", "much"),
+        ] {
+            let fields = draft(&[("command", "true"), (name, value)]);
+            let refused =
+                file::job_file("file", &fields.file().unwrap(), Format::Yaml).unwrap_err();
+            let remark = fields.remark(&refused.errors[0].field, None, "");
+            assert_eq!(remark.place, Place::Field(name), "{refused}");
+        }
+        let errors = draft(&[("environment", "A")]).file().unwrap_err();
+        assert_eq!(errors[0].place, Place::Field("environment"));
     }
 
     #[test]

@@ -6,15 +6,18 @@ use tonic::Status;
 use trainyard_http::Calls;
 use trainyard_proto::v1::{ListExperimentsRequest, ListNodeClassesRequest};
 use trainyard_shared::file::MAX_FILE_BYTES;
+use trainyard_shared::job::first_run::DEFAULT;
 
 use super::draft::Draft;
 use super::verdict::Verdict;
+use super::{EXPERIMENT, new_site};
 use crate::assets;
 use crate::auth::rights::{Rights, workspace_of};
 use crate::auth::visitor::{Visitor, hidden};
 use crate::data::calls;
 use crate::view::layout::Page;
 use crate::view::text::{ids, last, sentence};
+use crate::view::widgets::posted;
 
 /// Most workspaces whose experiments are offered.
 const WORKSPACES: usize = 50;
@@ -36,15 +39,23 @@ pub(super) struct Choices {
     places: Vec<String>,
     /// `WORKSPACE/CLUSTER`, with the GPUs of one node if they are known.
     clusters: Vec<(String, Option<usize>)>,
+    /// Whether the first job creates a workspace and a cluster.
+    is_new_site: bool,
 }
 
 impl Choices {
     pub(super) async fn of(visitor: &Visitor) -> Self {
         let (calls, rights) = (visitor.calls(), visitor.rights());
         let (places, clusters) = tokio::join!(places(&calls, rights), clusters(&calls, rights));
+        let (mut places, clusters) = (places.unwrap_or_default(), clusters.unwrap_or_default());
+        let is_new_site = clusters.is_empty() && new_site::is_needed(visitor).await;
+        if is_new_site && places.is_empty() {
+            places.push(format!("{DEFAULT}/{EXPERIMENT}"));
+        }
         Self {
-            places: places.unwrap_or_default(),
-            clusters: clusters.unwrap_or_default(),
+            places,
+            clusters,
+            is_new_site,
         }
     }
 
@@ -54,9 +65,6 @@ impl Choices {
             [] => draft.set("create", "1"),
             [only] => draft.set("place", only),
             _ => {}
-        }
-        if let [(only, _)] = &self.clusters[..] {
-            draft.set("cluster", only);
         }
         let has_no_gpus =
             !self.clusters.is_empty() && self.clusters.iter().all(|(_, gpus)| *gpus == Some(0));
@@ -77,12 +85,12 @@ async fn places(calls: &Calls, rights: &Rights) -> Result<Vec<String>, Status> {
         };
         // A workspace that cannot be read does not hide the others.
         if let Ok(found) = client.list_experiments(request).await {
+            let found = found.into_inner().experiments;
+            places.extend(found.iter().map(|it| ids(&it.name)));
             places.extend(
                 found
-                    .into_inner()
-                    .experiments
-                    .iter()
-                    .map(|it| ids(&it.name)),
+                    .is_empty()
+                    .then(|| format!("{}/{EXPERIMENT}", last(&workspace.name))),
             );
         }
     }
@@ -120,6 +128,8 @@ pub(super) struct Form<'a> {
     /// Identifies the job whose warnings the page shows. Submitting that job unchanged accepts
     /// them.
     pub(super) warned: Option<String>,
+    /// The ID of the request, if the page is the response to its own form.
+    pub(super) request: Option<&'a str>,
 }
 
 impl Form<'_> {
@@ -129,21 +139,26 @@ impl Form<'_> {
             link rel="stylesheet" href=(assets::address("list.css"));
             script src=(assets::address("submit.js")) defer {}
             h1 { "New job" }
+            // Enter presses the first button of a form.
+            button type="submit" form="new-job" hidden {}
             nav.subtabs aria-label="How to describe the job" {
-                a href="/ui/submit" aria-current=[(!is_file).then_some("true")] { "Form" }
-                a href="/ui/submit?as=file" aria-current=[is_file.then_some("true")] { "Job file" }
+                @for (value, label, is_current) in [("form", "Form", !is_file), ("file", "Job file", is_file)] {
+                    button type="submit" form="new-job" name="convert" value=(value) formnovalidate aria-current=[is_current.then_some("true")] { (label) }
+                }
             }
+            @if self.request.is_some() { (posted(if is_file { "/ui/submit?as=file" } else { "/ui/submit" })) }
+            @if self.choices.is_new_site { p.remark { "This site has no cluster yet. Your first job creates the workspace and the cluster " code { (DEFAULT) } "." } }
             (self.verdict.draw(self.draft.get("text")))
-            form.submit.new-job method="post" action="/ui/submit" {
+            form #new-job.submit.new-job method="post" action="/ui/submit" {
                 (hidden(visitor))
-                input type="hidden" name="request" value=(uuid::Uuid::new_v4());
+                input type="hidden" name="request" value=(self.request.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned));
+                @for (name, value) in self.draft.others() { input type="hidden" name=(name) value=(value); }
                 @if let Some(warned) = &self.warned { input type="hidden" name="warned" value=(warned); }
                 (self.place())
                 @if is_file { (self.file()) } @else { (self.fields()) }
                 p.buttons {
                     button.main type="submit" { @if self.warned.is_some() { "Submit anyway" } @else { "Submit" } }
                     button type="submit" name="check" value="1" { "Validate and estimate" }
-                    @if !is_file { button type="submit" name="convert" value="1" formnovalidate { "Edit as a job file" } }
                 }
             }
         };
@@ -156,15 +171,18 @@ impl Form<'_> {
     }
 
     fn place(&self) -> Html {
-        let Choices { places, clusters } = self.choices;
+        let Choices {
+            places, clusters, ..
+        } = self.choices;
         let place = places
             .first()
-            .map_or("workspace/experiment", String::as_str);
+            .map_or_else(String::new, |it| format!("For example, {it}"));
         html! {
             div.card { div.fields {
                 (self.input("name", "Name", "train-1", ""))
-                (self.input("place", "Workspace/experiment", place, ""))
-                (self.input("cluster", "Cluster", "the workspace's default", ""))
+                (self.input("place", "Workspace/experiment", &place, ""))
+                (self.input("cluster", "Cluster", if self.draft.is_file { "The file's, or the default" } else { "The workspace's default" }, ""))
+                (self.select("exists", "If the name is taken", &[("", "Refuse the job"), ("new", "Start with empty directories"), ("continue", "Continue with the last job's files")]))
                 label.check.full {
                     input type="checkbox" name="create" value="1" checked[!self.draft.get("create").is_empty()];
                     " Create the experiment if it does not exist"
@@ -198,23 +216,16 @@ impl Form<'_> {
             div.card { div.fields {
                 (self.input("gpus", "GPUs per node", "Whole node", "Leave empty to take whole nodes with all their GPUs."))
                 (self.input("nodes", "Nodes", "1", ""))
-                (self.input("time", "Time limit", "Default of the cluster", "Example: 30m, 4h, 2d. Shorter jobs can start sooner."))
+                (self.input("time", "Time limit", "Default of the cluster", "Example: 30m, 4h, 2d or unlimited. Shorter jobs can start sooner."))
                 p #cost.full.script-only role="status" {}
             } }
             details.card open[MORE.iter().any(is_used)] {
                 summary { "More options" }
                 div.fields {
                     (self.input("cpus", "CPUs per node", "", ""))
-                    (self.input("memory", "Memory per node (GB)", "", ""))
+                    (self.input("memory", "Memory per node", "16G", ""))
                     (self.input("retries", "Retries after a failure", "0", ""))
-                    label { "Priority"
-                        select #priority name="priority" {
-                            @for (value, label) in [("", "Normal"), ("low", "Low"), ("high", "High")] {
-                                option value=(value) selected[self.draft.get("priority") == value] { (label) }
-                            }
-                        }
-                        (self.notes("priority", ""))
-                    }
+                    (self.select("priority", "Priority", &[("", "Normal"), ("low", "Low"), ("high", "High")]))
                     (self.input("directory", "Working directory", "", "Default: a directory on the node."))
                     (self.input("logs", "Log directory", "", "Default: the workspace's default storage."))
                     (self.area("environment", "Environment variables", "NAME=VALUE", "One on each line."))
@@ -228,7 +239,7 @@ impl Form<'_> {
     }
 
     fn input(&self, name: &str, label: &str, example: &str, hint: &str) -> Html {
-        let is_number = ["gpus", "nodes", "cpus", "memory", "retries"].contains(&name);
+        let is_number = ["gpus", "nodes", "cpus", "retries"].contains(&name);
         let list = ["place", "cluster"]
             .contains(&name)
             .then(|| format!("{name}s"));
@@ -238,6 +249,17 @@ impl Form<'_> {
                     type=(if is_number { "number" } else { "text" }) min=[is_number.then_some(0)]
                     required[name == "name" || name == "place"] aria-invalid=[self.invalid(name)] autocomplete="off" spellcheck="false";
                 (self.notes(name, hint))
+            }
+        }
+    }
+
+    fn select(&self, name: &str, label: &str, options: &[(&str, &str)]) -> Html {
+        html! {
+            label { (label)
+                select id=(name) name=(name) {
+                    @for (value, label) in options { option value=(value) selected[self.draft.get(name) == *value] { (label) } }
+                }
+                (self.notes(name, ""))
             }
         }
     }

@@ -3,6 +3,7 @@
 
 use maud::{Html, html};
 use trainyard_proto::v1::JobPreview;
+use trainyard_shared::limits::UNLIMITED_TIME_S;
 
 use super::draft::{Place, Remark};
 use crate::view::text::{amount, count, cut, ids, length, now, sentence};
@@ -42,6 +43,11 @@ impl Verdict {
     fn remarks(&self) -> impl Iterator<Item = (&Remark, &'static str)> {
         let errors = self.errors.iter().map(|it| (it, "problem"));
         errors.chain(self.warnings.iter().map(|it| (it, "remark")))
+    }
+
+    /// Whether the visitor must see something before the job is submitted.
+    pub(super) fn has_warnings(&self) -> bool {
+        !self.warnings.is_empty() || self.outlook.iter().any(|it| !it.obstacles.is_empty())
     }
 
     /// The remarks about a field of the form.
@@ -132,8 +138,8 @@ impl Outlook {
                     }
                     dt { "Time limit" }
                     dd {
-                        (length(limit))
-                        @if preview.gpus > 0 { ", so up to " (amount(preview.gpus as f64 * limit as f64 / 3_600.0)) " GPU-hours" }
+                        @if limit >= UNLIMITED_TIME_S.unsigned_abs() { "unlimited" } @else { (length(limit)) }
+                        @if preview.gpus > 0 && limit < UNLIMITED_TIME_S.unsigned_abs() { ", so up to " (amount(preview.gpus as f64 * limit as f64 / 3_600.0)) " GPU-hours" }
                     }
                     dt { "Start" } dd { (self.start(preview)) }
                 }

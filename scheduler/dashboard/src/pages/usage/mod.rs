@@ -94,6 +94,7 @@ pub(crate) async fn csv(
 fn presets(selection: &Selection, now: &Timestamp) -> Html {
     let (today, month) = (now.seconds, month_start(now.seconds));
     let presets = [
+        ("Today", today, today),
         ("This month", month, today),
         ("Last month", month_start(month - 1), month - 1),
         ("7 days", today - 6 * DAY_S, today),
@@ -159,11 +160,16 @@ async fn reports(
         "" => Some(read(period, UsageGrouping::Workspace).await),
         _ => None,
     };
+    let of_site = if visitor.rights().read_site() {
+        calls::usages(&calls, "").await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     let limits = limits.map(|mut usages| {
         usages.retain(|it| {
             selection.workspace.is_empty() || last(&it.workspace) == selection.workspace
         });
-        usages
+        [of_site, usages].concat()
     });
     let is_cut = workspaces.is_some()
         && visitor
@@ -191,7 +197,7 @@ async fn reports(
             }
             div {
                 (linked_card("experiments", "By experiment", (&file("experiment"), "CSV"), &experiments, |it| rows(it, "Experiment", link)))
-                (card("limits", "Workspace quotas", &limits, |it| quotas::table(it, true)))
+                (card("limits", "Quotas", &limits, |it| quotas::table(it, true)))
             }
         }
     }

@@ -196,6 +196,29 @@ fn neighbours_have_their_own_dashboards_and_a_restart_revokes_the_link() {
 }
 
 #[test]
+fn the_link_opens_every_schedulers_dashboard_until_its_user_signs_out() {
+    let script = r#"
+        PATH=$PWD/target/debug:$PATH
+        start dev.log trainyard dev --nodes 0 --data site
+        link=$(link dev.log)
+        visit $link
+        pages=$(sed -n 's|^listen = "\(.*\)"|http://\1/ui|p' $(grep -rlF '[http]' site --include '*.toml'))
+        for page in $pages; do visit $page/jobs; done
+        cp jar copy
+        secret=$(curl -s -b jar ${link%/link*} | grep -om1 'name="secret" value="[^"]*' | cut -d'"' -f4)
+        curl -s -b jar -d secret=$secret ${link%/link*}/sign-out
+        for page in $pages; do cp copy jar; visit $page/jobs; done
+    "#;
+    let shown = run_script(checkout().path(), script);
+    let expected = [
+        "200 /ui\n",
+        &"200 /ui/jobs\n".repeat(3),
+        &"200 /ui/sign-in\n".repeat(3),
+    ];
+    assert_eq!(shown, expected.concat());
+}
+
+#[test]
 fn wrong_defaults_are_named_and_only_a_terminal_gets_local_times() {
     let script = r#"
         export PATH=$PWD/target/debug:$PATH TRAINYARD_CONFIG=a/clients/admin/config.toml TZ=JST-9

@@ -145,6 +145,11 @@ impl PresentedToken {
         Some(sessions::start(keys.first()?, &self.id, hash, now_ns))
     }
 
+    /// Whether it has the form of a dashboard session.
+    pub fn is_session(&self) -> bool {
+        matches!(self.proof, Proof::Session(_))
+    }
+
     /// The command that ends this session. `None`: it is no session, or has ended already.
     pub fn ending(&self, context: &Context) -> Option<EndSession> {
         let Proof::Session(session) = &self.proof else {

@@ -295,6 +295,10 @@ impl AccessService for Accesses {
     ) -> Result<Response<()>, Status> {
         self.0.catch_up(&MetadataMap::new()).await?;
         let session = auth::PresentedToken::new(&request.get_ref().session);
+        if !session.is_session() {
+            let text = "pass the value of the dashboard's cookie; DeleteToken revokes an API token";
+            return Err(status::invalid_field("session", text));
+        }
         if let Some(command) = session.ending(&self.0) {
             self.0.propose(Kind::EndSession(command)).await?;
         }

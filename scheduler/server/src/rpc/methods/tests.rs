@@ -80,6 +80,7 @@ fn only_reads_may_be_stale() {
             "Link",
             "SuspendUser",
             "ResumeUser",
+            "EndSession",
             "TestSubscription",
             "TestNodes",
         ]

@@ -97,7 +97,7 @@ pub(crate) async fn apply(action: Action) -> Result<Response, Failure> {
     Ok(outcome::draw(visitor, verb, &response, outdated, &back))
 }
 
-/// An empty field leaves its value as it is, whoever has set that meanwhile.
+/// An empty field keeps the current value, even if another user has just changed it.
 fn change(verb: Verb, fields: &Fields) -> Result<JobChange, String> {
     if verb != Verb::Update {
         return Ok(verb.change());

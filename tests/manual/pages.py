@@ -12,7 +12,7 @@ GENERATED = DOCS / "reference/generated"
 # The parts of the table of contents that a new user and a new administrator read.
 CORE_PARTS = ["Start", "Daily use", "Run a site"]
 CORE_WORDS = 12_000
-HAND_WRITTEN_WORDS = 85_000
+HAND_WRITTEN_WORDS = 80_000
 
 
 @functools.cache

@@ -47,6 +47,10 @@ def repair(site):
     expect(site, "trainyard job file get sft -d output --to got && cat got/sft-{0,1,2}/runs | wc -l", "\n5\n")
     expect(site, "trainyard job file get demo/runs/sft-1 -d output", "has continued it", status=1)
     expect(site, f"{RUN} -n typo --continue -- true", "you have no earlier job typo")
+    for text in ("old", "new"):
+        site.run(f"{RUN} -n round --new --param X=0,1 -- 'echo {text} >$TRAINYARD_OUTPUT/r'")
+        site.run("trainyard job file get round -d output --to rounds")
+        expect(site, "echo $(cat rounds/*/r) $(ls rounds)", f"{text} {text} round-0 round-1\n")
 
 
 def conflict(site):

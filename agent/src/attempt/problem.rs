@@ -34,6 +34,9 @@ const JOB_DEFINITION: &str = "JobDefinition";
 /// Value of the detail `cause` when the job's container explains the failure: schedulers do not
 /// count it against the node.
 const CONTAINER: &str = "Container";
+/// How runtimes pass on a registry's two errors for a missing or wrong login. The job may then
+/// succeed on a node that has a copy, which proves nothing against this one.
+const REFUSALS: [&str; 2] = ["unauthorized", "access to the resource is denied"];
 
 /// A task that was killed at the end of its grace period.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -331,6 +334,10 @@ impl Problem {
             vec![detail("node", node), detail("imageName", image.as_str())],
         );
         problem.note_old_driver();
+        let text = error.0.to_lowercase();
+        if REFUSALS.iter().any(|refusal| text.contains(refusal)) {
+            problem.blame_container();
+        }
         problem
     }
 

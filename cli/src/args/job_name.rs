@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use clap::Args;
 use tonic::{Code, Status};
 use trainyard_proto::v1::{
-    FindJobRequest, Job, JobNumber, JobSpec, ListJobSummariesRequest, ListWorkspacesRequest,
-    WhoAmIRequest,
+    FindJobRequest, FindJobResponse, Job, JobNumber, JobSpec, ListJobSummariesRequest,
+    ListWorkspacesRequest, WhoAmIRequest,
 };
 use trainyard_shared::job::accessors::{self, array_name, array_of};
 use trainyard_shared::job::continuation::keep_current_members;
@@ -84,7 +84,11 @@ async fn look_up(
     let parent = any_experiment(&within)?;
     let wanted = short_name(name)?;
     let api = context.api()?;
-    let found = meant(&api, &parent, (wanted.id(), only_own), calling_job).await?;
+    let answer = meant(&api, &parent, (wanted.id(), only_own), calling_job).await?;
+    for warning in &answer.warnings {
+        note(&format!("trainyard: {warning}"));
+    }
+    let found = answer.names;
     if found.is_empty() && !is_any(&parent) {
         return job_name(&within, name);
     }
@@ -111,7 +115,7 @@ async fn meant(
     parent: &str,
     (id, only_own): (&str, bool),
     calling_job: Option<String>,
-) -> Result<Vec<String>, Status> {
+) -> Result<FindJobResponse, Status> {
     let request = FindJobRequest {
         parent: parent.to_owned(),
         job_id: id.to_owned(),
@@ -119,8 +123,10 @@ async fn meant(
         only_own,
     };
     match api.find_job(request).await {
-        Err(status) if status.code() == Code::PermissionDenied && !is_any(parent) => Ok(Vec::new()),
-        answer => Ok(answer?.names),
+        Err(status) if status.code() == Code::PermissionDenied && !is_any(parent) => {
+            Ok(FindJobResponse::default())
+        }
+        answer => answer,
     }
 }
 
@@ -201,7 +207,7 @@ pub(crate) async fn continuation_source(
     id: &str,
 ) -> Option<Job> {
     let found = meant(api, experiment.as_str(), (id, true), None).await;
-    let name = found.ok()?.pop()?;
+    let name = found.ok()?.names.pop()?;
     match api.get_job(&name).await {
         Ok(job) => Some(job),
         Err(_) => array_members(api, &name.parse().ok()?).await.ok()?.pop(),
@@ -228,7 +234,7 @@ pub(crate) async fn name_dependencies(
                 calling.clone(),
             )
             .await?;
-            if let [name] = &found[..]
+            if let [name] = &found.names[..]
                 && !name.starts_with(&format!("{experiment}/"))
             {
                 job.id.clone_from(name);
@@ -326,7 +332,9 @@ pub(crate) async fn find_anywhere(
     if !named(&api, &experiment, found.id(), "").await?.is_empty() {
         return Ok(found);
     }
-    let candidates = meant(&api, &everywhere, (found.id(), false), None).await?;
+    let candidates = meant(&api, &everywhere, (found.id(), false), None)
+        .await?
+        .names;
     let mut owned = Vec::new();
     for job in candidates.iter().flat_map(|name| name.parse::<JobName>()) {
         owned.extend(own(&api, job.experiment().as_str(), job.id()).await?);

@@ -124,6 +124,13 @@ class Site(unittest.TestCase):
             self.assertEqual(self.client.run("true", gpus=0, depends_on=jobs).wait().exit_code, 0)
             jobs.delete()
 
+    def test_each_round_of_a_sweep_downloads_into_the_same_directories(self) -> None:
+        with tempfile.TemporaryDirectory() as to:
+            for text in ("old", "new"):
+                jobs = self.client.sweep(f"echo {text} >$TRAINYARD_OUTPUT/r", {"K": [0, 1]}, name="round", if_exists="new", gpus=0).wait()
+                self.assertEqual(jobs.download("r", to), [Path(to, "round-0/r"), Path(to, "round-1/r")])
+                self.assertEqual(Path(to, "round-1/r").read_text(), f"{text}\n")
+
     def test_a_pickled_job_works_and_has_no_credentials(self) -> None:
         data = pickle.dumps(self.client.run(["echo", 0.1], gpus=0))
         self.assertNotIn(b"PRIVATE KEY", data)

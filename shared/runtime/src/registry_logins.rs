@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -91,15 +92,41 @@ fn files(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let below = |base: Option<PathBuf>, name| base.map(|base| base.join(name));
     let home = |name| below(path("HOME"), name);
     let config = |name| below(path("XDG_CONFIG_HOME").or_else(|| home(".config")), name);
+    let temporary = path("TMPDIR").unwrap_or_else(|| "/tmp".into());
+    let podman = below(path("XDG_RUNTIME_DIR"), "containers/auth.json");
     let files = [
         path("REGISTRY_AUTH_FILE"),
-        below(path("XDG_RUNTIME_DIR"), "containers/auth.json"),
+        podman.or_else(|| of_podman_without_session(&temporary)),
         config("containers/auth.json"),
         below(path("DOCKER_CONFIG").or(home(".docker")), "config.json"),
         home(".apptainer/docker-config.json"),
         below(path("ENROOT_CONFIG_PATH").or(config("enroot")), NETRC),
     ];
     files.into_iter().flatten().collect()
+}
+
+/// Where podman's releases keep logins without `XDG_RUNTIME_DIR`, as after `su` or in cron. Any
+/// user can create these names in `/tmp`, so the directory must be the account's own.
+fn of_podman_without_session(temporary: &Path) -> Option<PathBuf> {
+    let uid = nix::unistd::getuid().as_raw();
+    let places = [
+        (format!("/run/user/{uid}").into(), "containers/auth.json"),
+        (format!("/run/containers/{uid}").into(), "auth.json"),
+        (
+            temporary.join(format!("storage-run-{uid}")),
+            "containers/auth.json",
+        ),
+        (
+            temporary.join(format!("podman-run-{uid}")),
+            "containers/auth.json",
+        ),
+    ];
+    let is_own = |directory: &PathBuf| directory.symlink_metadata().is_ok_and(|it| it.uid() == uid);
+    let own = places
+        .into_iter()
+        .filter(|(directory, _)| is_own(directory));
+    own.map(|(directory, name)| directory.join(name))
+        .find(|file| file.is_file())
 }
 
 fn read(file: &Path, image: &Reference) -> io::Result<Option<Pair>> {
@@ -284,6 +311,22 @@ mod tests {
                 assert_eq!(told, expected.as_str().unwrap(), "{image}");
                 assert!(!found.warnings.concat().contains("geheim"));
             }
+        }
+    }
+
+    #[test]
+    fn podmans_file_is_found_without_a_session_but_not_in_another_users_directory() {
+        let temporary = tempfile::tempdir().unwrap();
+        let uid = nix::unistd::getuid();
+        let directory = temporary.path().join(format!("podman-run-{uid}"));
+        let file = directory.join("containers/auth.json");
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(&file, "{}").unwrap();
+        let found = || files(|name| (name == "TMPDIR").then(|| temporary.path().into()));
+        assert!(found().contains(&file));
+        if uid.is_root() {
+            std::os::unix::fs::chown(&directory, Some(1), None).unwrap();
+            assert!(!found().contains(&file));
         }
     }
 }

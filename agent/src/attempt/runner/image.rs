@@ -133,7 +133,8 @@ impl Runner {
         Ok(self.image_order().and_then(|order| order.version))
     }
 
-    /// The version of the other nodes if it can be had, or else this node's `own`, with a warning.
+    /// The version of the other nodes. If no registry has it, as when each node has built the
+    /// image, this node runs its `own`, with a warning.
     async fn adopt_image(
         &mut self,
         runtime: &Runtime,
@@ -163,12 +164,7 @@ impl Runner {
             label(&own.version),
             label(agreed)
         );
-        let own_part = self
-            .assignment
-            .nodes
-            .get(self.assignment.node_index as usize);
-        if own_part.is_some_and(|part| part.epoch != 0) && !agreed.digest.is_empty() {
-            // The running job does without this node.
+        if !agreed.digest.is_empty() {
             return Err(Problem::container(&self.assignment, &ContainerError(difference)).into());
         }
         own.version.is_current = false;

@@ -58,7 +58,7 @@ pub(crate) struct RequeueArgs {
 #[command(
     mut_arg("secrets", |arg| arg.help("Pass a secret of the job again, from your environment or, with =FILE, from that file. \
         Can be repeated. A job with --here also gets your current environment")),
-    mut_arg("registry_password_file", |arg| arg.help("File that contains the password for the job's container registry"))
+    mut_arg("registry_password_file", |arg| arg.help("File that contains the password for the registry `credentials` of the job's file"))
 )]
 pub(crate) struct RetryArgs {
     #[command(flatten)]

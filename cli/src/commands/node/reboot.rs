@@ -44,8 +44,8 @@ pub(crate) struct RebootArgs {
     /// Reason, which is shown to users who ask why their job is queued
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Also reboot a host without which the schedulers have no majority, as the last one. Jobs on
-    /// other nodes are requeued if it is down for longer than the lease
+    /// Also reboot a host without which the schedulers have no majority, as the last one. No job
+    /// starts while it is down. Without lease witnesses, jobs on other nodes stop after the lease
     #[arg(long)]
     allow_outage: bool,
     /// Return as soon as the reboot has started; it continues in the background

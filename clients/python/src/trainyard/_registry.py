@@ -74,13 +74,25 @@ def files() -> Iterator[Path]:
     config = variable("XDG_CONFIG_HOME") or f"{home}/.config"
     names = [
         variable("REGISTRY_AUTH_FILE"),
-        variable("XDG_RUNTIME_DIR") and f"{variable('XDG_RUNTIME_DIR')}/containers/auth.json",
+        f"{variable('XDG_RUNTIME_DIR')}/containers/auth.json" if variable("XDG_RUNTIME_DIR") else of_podman_without_session(),
         f"{config}/containers/auth.json",
         os.path.join(variable("DOCKER_CONFIG") or f"{home}/.docker", "config.json"),
         f"{home}/.apptainer/docker-config.json",
         os.path.join(variable("ENROOT_CONFIG_PATH") or f"{config}/enroot", NETRC),
     ]
     return (Path(name) for name in names if name and os.path.isfile(name))
+
+
+def of_podman_without_session() -> str | None:
+    """Returns podman's file without `XDG_RUNTIME_DIR`. Anyone can create these names in /tmp, so the directory must be the user's."""
+    uid, temporary = os.getuid() if hasattr(os, "getuid") else None, os.environ.get("TMPDIR") or "/tmp"
+    places = [(f"/run/user/{uid}", "containers/auth.json"), (f"/run/containers/{uid}", "auth.json")]
+    places += [(f"{temporary}/{name}-run-{uid}", "containers/auth.json") for name in ("storage", "podman")]
+    for directory, name in places:
+        with contextlib.suppress(OSError):
+            if os.lstat(directory).st_uid == uid and os.path.isfile(f"{directory}/{name}"):
+                return f"{directory}/{name}"
+    return None
 
 
 def canonical(host: str) -> str:

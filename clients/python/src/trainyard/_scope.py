@@ -9,6 +9,7 @@ from typing import Any
 from ._changes import Changes, change_request
 from ._config import Config
 from ._errors import InvalidArgumentError, PermissionDeniedError
+from ._messages import warn
 from ._operations import send_change
 from ._options import spelled_out
 from ._steps import Steps
@@ -58,11 +59,13 @@ class Scope:
         """Returns the resource name that a short name refers to. Unless a scope was `chosen`, the calling job's experiment comes first."""
         calling_job = self._calling_job(parent, chosen)
         try:
-            found = (yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job, only_own=only_own)).names
+            found = yield services_pb2.FindJobRequest(parent=parent, job_id=name, calling_job=calling_job, only_own=only_own)
         except (InvalidArgumentError, PermissionDeniedError):
             # The next request reports the same error.
-            found = []
-        return str(found[0]) if found else f"{parent}/jobs/{name}"
+            found = services_pb2.FindJobResponse()
+        for text in found.warnings:
+            warn(text)
+        return str(found.names[0]) if found.names else f"{parent}/jobs/{name}"
 
     def experiment(self, workspace: str | None, name: str | None) -> Steps[str]:
         """Returns the resource name of an experiment."""

@@ -15,7 +15,14 @@ from ._logs import LOGS, logs_of_fetched
 from ._operations import ArrayStatus, J, place_of
 from ._selection import is_fatal
 from ._steps import Emit, Steps
-from .v1 import services_pb2
+from .v1 import job_pb2, services_pb2
+
+
+def subdirectory(job: job_pb2.Job) -> str:
+    """Returns `lr-7` for that job of a sweep, without the numbers that a reused name and a continuation add."""
+    sweep = place_of(job.name.rpartition("/")[2]).rpartition("-")[0]
+    number = job.array.number or job.number - job.array.index
+    return f"{sweep.removesuffix(f'-{number}')}-{job.array.index}"
 
 
 class SweepStatus(ArrayStatus[J]):
@@ -50,7 +57,7 @@ class SweepStatus(ArrayStatus[J]):
     ) -> Steps[list[Path]]:
         def copy(job: J) -> Steps[list[Path] | TrainyardError]:
             try:
-                return (yield from download(job, path, Path(to, place_of(job.id)), directory, 0, ignore_times))
+                return (yield from download(job, path, Path(to, subdirectory(job.message)), directory, 0, ignore_times))
             except TrainyardError as error:
                 if is_fatal(error):
                     raise

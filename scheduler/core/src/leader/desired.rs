@@ -12,9 +12,10 @@ use trainyard_shared::job::storage::expand;
 use trainyard_shared::job::trial;
 use trainyard_shared::names::JobName;
 
-use super::{earlier_logs, images, inputs, output_reset, peers};
+use super::{earlier_logs, images, inputs, peers};
 use crate::model::attempt::{epoch_of, phase_for, phase_of, ran_too_long};
 use crate::model::job::{cluster_of, node_is_involved, workspace_of};
+use crate::model::output_reset;
 use crate::model::restarts::restart_count;
 use crate::model::uploads;
 use crate::rules::{node_class, resolve};

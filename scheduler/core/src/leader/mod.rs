@@ -15,7 +15,6 @@ mod inputs;
 mod limit_warnings;
 pub mod load;
 pub mod node_tests;
-mod output_reset;
 mod peers;
 pub mod power;
 mod progress;

@@ -21,6 +21,7 @@ pub(crate) mod maps;
 pub(crate) mod memory;
 pub(crate) mod new_jobs;
 pub(crate) mod outcome;
+pub(crate) mod output_reset;
 pub(crate) mod removal;
 pub(crate) mod replay;
 pub(crate) mod restarts;

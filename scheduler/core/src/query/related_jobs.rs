@@ -67,7 +67,7 @@ impl State {
     }
 
     /// The user of the job or array with this resource name, unless it is `user`.
-    fn other_owner(&self, user: &str, name: &str) -> Option<String> {
+    pub fn other_owner(&self, user: &str, name: &str) -> Option<String> {
         let job = self.job_or_member(name).filter(|job| job.user != user)?;
         Some(job.user.clone())
     }

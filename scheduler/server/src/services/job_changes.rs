@@ -89,6 +89,8 @@ pub(super) async fn run(
     }
     if action == JobAction::Retry {
         warnings.extend(retries::earlier_code(context, &changed));
+        let given = request.secrets.as_ref();
+        warnings.extend(retries::unused_password(context, &changed, given));
         if request.with_dependents {
             let change = JobChange {
                 action: change.action,

@@ -102,7 +102,16 @@ pub(super) async fn find(
         .transpose()
         .map_err(|refusal| status::refusal(&refusal))?;
     let names = names.unwrap_or_default();
-    Ok(FindJobResponse { names })
+    let owner = match &names[..] {
+        [only] => state.other_owner(&user, only),
+        _ => None,
+    };
+    let id = &request.job_id;
+    let warnings =
+        Vec::from_iter(owner.map(|owner| {
+            format!("{id} is a job of {owner}, because you have none with that name")
+        }));
+    Ok(FindJobResponse { names, warnings })
 }
 
 /// The state's revision, and the workspaces that the caller may read at that revision.

@@ -13,7 +13,7 @@ use trainyard_shared::job::accessors::clusters;
 use trainyard_shared::job::gpu_sharing::WantedGpus;
 use trainyard_shared::job::hardware::is_selective;
 use trainyard_shared::job::inherited::is_inherited;
-use trainyard_shared::job::{expansion, inputs, storage, sweep};
+use trainyard_shared::job::{expansion, inputs, storage, sweep, trial};
 use trainyard_shared::names::{ClusterName, ExperimentName, JobName, WorkspaceName};
 use trainyard_shared::validate;
 use trainyard_store::v1::{CreateExperiment, command::Kind};
@@ -83,6 +83,9 @@ pub(super) async fn prepare(
     let continues = spec.if_exists() == IfExists::Continue;
     continuation::check_with_dependents(request.with_dependents, continues)?;
     warnings.extend((continues && earlier.is_none()).then(|| continuation::nothing_found(&name)));
+    if continues && trial::is_requested(&spec) {
+        warnings.push("a job with --continue gets no trial, and waits for its turn".to_owned());
+    }
     let target = (&name, &*user, request.validate_only);
     let (continuation, more) =
         complete_job(context, target, &mut spec, (sweep.as_mut(), earlier)).await?;

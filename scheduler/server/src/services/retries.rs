@@ -136,6 +136,23 @@ pub(super) fn secrets_for(
     }))
 }
 
+/// Says that a password was given in vain. It is never put into a login that the client has found,
+/// because it may be meant for another job's registry.
+pub(super) fn unused_password(
+    context: &Context,
+    retried: &[String],
+    given: Option<&RetrySecrets>,
+) -> Option<String> {
+    given.filter(|given| !given.registry_password.is_empty())?;
+    let has_credentials = |name: &String| {
+        let container = context.job(name)?.spec?.container_settings?;
+        container.image_source_registry?.credentials
+    };
+    retried.iter().find_map(has_credentials).is_none().then(|| {
+        "the registry's password is not used, because the job has no `credentials`; to send a fresh login, log in and submit the job again with --continue".to_owned()
+    })
+}
+
 /// Says that retried jobs do not see later changes, if their code was sent with them.
 pub(super) fn earlier_code(context: &Context, retried: &[String]) -> Option<String> {
     let spec: JobSpec = context.job(retried.first()?)?.spec?;
@@ -146,6 +163,6 @@ pub(super) fn earlier_code(context: &Context, retried: &[String]) -> Option<Stri
         );
     }
     spec.context.map(|_| {
-        "the retry runs the earlier code, as --context sent it; to run changed code with the same files, repeat your `trainyard run` with --continue".to_owned()
+        "the retry runs the earlier code, as --context sent it; to run changed code with the same files, submit it again with --continue".to_owned()
     })
 }

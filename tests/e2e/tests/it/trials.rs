@@ -107,3 +107,38 @@ fn a_job_starts_afresh_after_its_trial_on_a_storage_and_without_one() {
         assert_eq!(cluster.command(logs).unwrap().matches("written").count(), 2);
     }
 }
+
+#[test]
+fn a_job_that_continues_a_cancelled_one_gets_nothing_from_its_trial_but_keeps_later_files() {
+    for storage in [None, Some("--no-output-storage")] {
+        let (cluster, [running, ahead]) = full_site("10s");
+        let submission = |rest: &[&'static str], script| {
+            let first = ["-n", "tried", "--each-node", "--stop-grace-time", "1s"];
+            run(&[&first, storage.as_slice(), rest, &["--", script]].concat())
+        };
+        let script = "touch half $TRAINYARD_OUTPUT/half; sleep 1000";
+        let mut job = cluster.background(submission(&["--try"], script)).unwrap();
+        job.wait_error_line("queued (place").unwrap();
+        running.open().unwrap();
+        job.wait_error_line("Files elsewhere are not reset")
+            .unwrap();
+        let cancel = || cluster.command(in_experiment(&["cancel"], &["tried"]));
+        cancel().unwrap();
+        job.finish(TIMEOUT).unwrap();
+
+        // This one is cancelled before it starts.
+        let script = "echo found $(ls . $TRAINYARD_OUTPUT | grep -c half) $(ls $TRAINYARD_OUTPUT)";
+        let waiting = cluster.attempt(submission(&["--continue", "--try", "-d"], script));
+        let waiting = waiting.unwrap();
+        assert!(waiting.stderr.contains("gets no trial"), "{waiting:?}");
+        cancel().unwrap();
+        ahead.open().unwrap();
+
+        let writer = "! ls . $TRAINYARD_OUTPUT | grep half && touch $TRAINYARD_OUTPUT/whole";
+        cluster
+            .command(submission(&["--continue"], writer))
+            .unwrap();
+        let printed = cluster.command(submission(&["--continue"], script));
+        assert_eq!(printed.unwrap().matches("found 0 whole").count(), 2);
+    }
+}

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::{Value, json};
 use trainyard_proto::v1::Job;
-use trainyard_shared::job::accessors::split_number;
+use trainyard_shared::job::accessors::{array_number, array_of, split_number};
 use trainyard_shared::text::file_name::decode;
 
 use super::directory::{JobDirectoryArgs, below, members, result_directories};
@@ -90,11 +90,10 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
             mention_directory(&member.name, &job, &found.0);
             found
         };
-        // A continuation has the directory of the job whose place it took.
-        let id = last_segment(&member.name);
-        let to = args
-            .to
-            .join(split_number(id).map_or(id, |(first, _)| first));
+        let (id, to) = (
+            last_segment(&member.name),
+            args.to.join(subdirectory(member)),
+        );
         let files = download(&directory, selection.of_job(id), &to, args.ignore_times).await?;
         Ok(copied(&member.name, &to, files))
     };
@@ -118,6 +117,19 @@ pub(crate) async fn run(context: &Context, args: GetArgs) -> Result<(), Error> {
             "the files of {failed} of the array's {} jobs were not downloaded",
             members.len()
         ))),
+    }
+}
+
+/// `lr-7` for that job of a sweep. Without the numbers that `--new` and `--continue` add, a script
+/// finds the results of each round in the same place.
+fn subdirectory(member: &Job) -> String {
+    let id = last_segment(&member.name);
+    let id = split_number(id).map_or(id, |(first, _)| first);
+    let array = last_segment(array_of(member).unwrap_or_default());
+    let number = (member.array.as_ref()).map(|array| array_number(member.number, array));
+    match split_number(array) {
+        Some((plain, added)) if Some(added) == number => id.replacen(array, plain, 1),
+        _ => id.to_owned(),
     }
 }
 

@@ -278,8 +278,9 @@ fn run_time(job: &Job, now: &Timestamp) -> String {
         return String::new();
     };
     let info = job.execution_info.as_ref().filter(|_| has_ended(job));
-    let end = attempt.end_time.as_ref();
-    let end = info.and_then(|info| info.end_time.as_ref()).or(end);
+    // A job can be cancelled long after its last attempt.
+    let ends = (info.iter().flat_map(|info| &info.end_time)).chain(&attempt.end_time);
+    let end = ends.min_by_key(|end| (end.seconds, end.nanos));
     attempt
         .start_time
         .as_ref()

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use trainyard_proto::v1::{IfExists, Job, JobArrayMember, JobContinuation};
 use trainyard_shared::job::accessors::{array_number, has_ended};
 use trainyard_shared::job::continuation::{output_segment, previous_node};
-use trainyard_shared::job::set;
+use trainyard_shared::job::{set, trial};
 use trainyard_shared::names::JobName;
 
 use crate::apply::context::{Context, parse};
@@ -14,6 +14,7 @@ use crate::apply::jobs::changes::does;
 use crate::model::job::is_over;
 use crate::model::levels::Feature;
 use crate::model::outcome::Refusal;
+use crate::model::output_reset;
 use crate::rules::job_names::without_number;
 use crate::rules::succession::Predecessor;
 use crate::state::State;
@@ -141,15 +142,17 @@ pub(super) fn changed_meanwhile(wanted: &Job) -> Refusal {
 
 /// What a job takes over from this one.
 pub(super) fn continuation_of(earlier: &Job) -> Box<JobContinuation> {
-    let node = previous_node(earlier, &earlier.attempts);
+    let attempts = trial::without_stopped(&earlier.attempts);
+    let node = previous_node(earlier, attempts);
     let (scratch_uid, scratch_attempt) = match &earlier.continuation {
         Some(first) => (first.scratch_uid.clone(), first.scratch_attempt),
         None => {
             // A later attempt on another node may have ended before it got the files.
-            let last = earlier.attempts.iter().rfind(|attempt| {
+            let last = attempts.iter().rfind(|attempt| {
                 node.is_none_or(|node| attempt.nodes.first().is_some_and(|it| it.node == node))
             });
-            (earlier.uid.clone(), last.map_or(1, |last| last.number))
+            let unused = earlier.attempts.last().map_or(1, |last| last.number + 1);
+            (earlier.uid.clone(), last.map_or(unused, |last| last.number))
         }
     };
     Box::new(JobContinuation {
@@ -159,5 +162,6 @@ pub(super) fn continuation_of(earlier: &Job) -> Box<JobContinuation> {
         scratch_uid,
         scratch_attempt,
         node: node.unwrap_or_default().to_owned(),
+        follows_trial: output_reset::is_due(earlier),
     })
 }

@@ -10,14 +10,14 @@ use trainyard_proto::v1::{
 use trainyard_shared::job::accessors::array_number;
 use trainyard_shared::job::array_uids::member_uid;
 use trainyard_shared::job::sweep;
-use trainyard_shared::names::JobName;
+use trainyard_shared::names::{JobName, last_segment};
 use trainyard_shared::validate;
 use trainyard_store::v1::CreateJobArray;
 
 use crate::apply::context::{Applied, Context, Prepared, parse, required};
 use crate::apply::jobs::arrays::{MAX_BYTES, in_sweep};
 use crate::apply::jobs::continuation::{changed_meanwhile, check_same, continuation_of};
-use crate::model::job::keys_of;
+use crate::model::job::{is_over, keys_of};
 use crate::model::outcome::{Refusal, Reply};
 use crate::rules::job_admission::Request;
 use crate::rules::succession::Predecessor;
@@ -133,6 +133,13 @@ impl State {
                 continue;
             }
             let continuation = match last {
+                Some(last) if !is_over(last) => {
+                    let text = format!(
+                        "the sweep {array} has unfinished jobs, such as {}, and two jobs cannot write to the same files; wait for the sweep, cancel it, or pass --new",
+                        last_segment(&last.name)
+                    );
+                    return Err(Refusal::precondition(&template.name, text));
+                }
                 Some(last) => {
                     self.check_continuable(template, last)?;
                     continuation_of(last)
@@ -223,7 +230,7 @@ fn continuation_of_deleted(name: &str, uid: String) -> Box<JobContinuation> {
         path_segment: format!("{name}/{uid}"),
         scratch_uid: uid.clone(),
         scratch_attempt: 1,
-        node: String::new(),
         uid,
+        ..JobContinuation::default()
     })
 }

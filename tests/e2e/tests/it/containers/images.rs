@@ -141,6 +141,24 @@ fn podman_prepares_an_image_once_and_a_job_runs_one_version() {
 }
 
 #[test]
+fn nightly_a_job_fails_if_a_node_cannot_get_its_version_and_a_refusal_blames_no_node() {
+    let mut lab = Lab::start("podman");
+    lab.push("one");
+    lab.run("old", &lab.job(BOTH, "true"));
+    lab.push("two");
+    lab.run("new", &lab.job(&BOTH[1..], "true"));
+    lab.stop("registry");
+    lab.start_private_registry();
+    let job = lab.job(BOTH, "cat /version");
+    lab.cluster.submit("mixed", &job).unwrap();
+    let wait = in_experiment(&["job", "wait"], &["mixed"]);
+    let waited = lab.cluster.attempt(wait).unwrap();
+    waited.refused(1, &["different versions"]).unwrap();
+    let errors = lab.show("mixed")["attempts"][0]["errors"].to_string();
+    assert!(errors.contains("\"Container\""), "{errors}");
+}
+
+#[test]
 fn nightly_docker_does_so_too_and_its_restart_queues_a_job_again() {
     let mut lab = Lab::start("docker");
     assert_eq!(use_an_image(&mut lab), 1);

@@ -85,7 +85,7 @@ git init -q . && git config user.name test && git config user.email test@example
 commit() { git add -A && git commit -qm change; }
 record() { echo "$1 $2 now" >>".git/release-tests/$(git rev-parse HEAD)/record"; }
 passes() { for step in $(tests/run release --summary | awk '/did not run$/ && !/^steps/ {print $1}'); do record "$step" passed; done; }
-refused() { ! deploy/release 2>.git/error && grep -q 'has not passed every test' .git/error; }
+refused() { ! deploy/release 9.0.0+simgpu 2>.git/error && grep -q 'has not passed every test' .git/error; }
 commit
 refused
 passes

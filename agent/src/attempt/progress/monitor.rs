@@ -52,11 +52,14 @@ impl Observation {
 }
 
 /// The time from one sample of the ranks to the next, if it took `cost_ms`. That keeps samples to a
-/// hundredth of one CPU, unless a stall could then not be proven within the timeout.
+/// hundredth of one CPU, unless a stall could then not be proven within the timeout. The reported
+/// ages stand still meanwhile, so the rest is also no longer than the warning time, which is five
+/// times the wait for the first sample.
 pub(super) fn rest_ms(cost_ms: u64, watch: &ProgressWatch) -> u64 {
     cost_ms
         .saturating_mul(100)
         .min(watch.timeout_ms / (u64::from(STILL_SAMPLES) + 2))
+        .min(watch.sample_after_ms.saturating_mul(5))
 }
 
 /// One attempt. Times are milliseconds since the first sample.

@@ -52,6 +52,7 @@ fn poor_samples_of_64_ranks_hide_neither_a_hang_nor_work() {
 #[test]
 fn samples_rest_until_the_job_moves_or_reaches_its_timeout() {
     let watch = ProgressWatch {
+        sample_after_ms: 60_000,
         timeout_ms: 600_000,
         ..ProgressWatch::default()
     };
@@ -59,6 +60,11 @@ fn samples_rest_until_the_job_moves_or_reaches_its_timeout() {
         [50, 4_600].map(|cost| rest_ms(cost, &watch)),
         [5_000, 120_000]
     );
+    let warns_early = ProgressWatch {
+        sample_after_ms: 400,
+        ..watch.clone()
+    };
+    assert_eq!(rest_ms(4_600, &warns_early), 2_000);
     let seen = |logs| Observation {
         logs: Some(logs),
         ..Observation::default()

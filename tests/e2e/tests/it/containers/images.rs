@@ -153,7 +153,8 @@ fn nightly_a_job_fails_if_a_node_cannot_get_its_version_and_a_refusal_blames_no_
     lab.cluster.submit("mixed", &job).unwrap();
     let wait = in_experiment(&["job", "wait"], &["mixed"]);
     let waited = lab.cluster.attempt(wait).unwrap();
-    waited.refused(1, &["different versions"]).unwrap();
+    assert_eq!(waited.status, 1, "{waited:?}");
+    assert!(waited.stderr.contains("different versions"), "{waited:?}");
     let errors = lab.show("mixed")["attempts"][0]["errors"].to_string();
     assert!(errors.contains("\"Container\""), "{errors}");
 }
